@@ -24,7 +24,7 @@ type damagedValues struct {
 // of version refers.
 func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
 	_, damage := r.Verify(ctx, dead)
-	if !isDamagedFile(damage) {
+	if !isDamagedFile(damage) || version.Blobs[num].GarbageCount == 0 {
 		return damage
 	}
 	d := &damagedValues{num: num, file: sectorFile{r.File(), filename.Base(filename.Blob, num)}}

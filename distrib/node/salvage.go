@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -25,6 +26,9 @@ import (
 
 // quarantineDir is a subdirectory of the engine's directory.
 const quarantineDir = "quarantine"
+
+// repairGrace is enough time to copy the largest table.
+const repairGrace = time.Minute
 
 var (
 	_ damage.Salvager       = (*engineStore)(nil)
@@ -38,12 +42,20 @@ var engineAdvice = regexp.MustCompile(`[:;] (run|rebuild it with) kvctl db repai
 // withoutAdvice formats errors of the engine for the node's log.
 func withoutAdvice(cause any) string { return engineAdvice.ReplaceAllString(fmt.Sprint(cause), "") }
 
+func (s *engineStore) noteDamagedFile(c engine.CorruptionInfo) {
+	if errors.Is(c.Err, engine.ErrCorruption) {
+		s.damagedFiles.Add(1)
+	}
+}
+
 // readError notes corruption in the error of a read, and makes it match core.ErrDamaged.
 func (s *engineStore) readError(err error) error {
 	if err == nil || !errors.Is(err, engine.ErrCorruption) {
 		return err
 	}
-	s.corrupt.Store(true)
+	if _, inFile := corrupt.As(err); !inFile { // otherwise the engine has called noteDamagedFile
+		s.corrupt.Store(true)
+	}
 	return fmt.Errorf("%w: %w", core.ErrDamaged, err)
 }
 
@@ -63,12 +75,21 @@ func (s *engineStore) compact(ctx context.Context) error {
 }
 
 // Damaged implements damage.Salvager.
-func (s *engineStore) Damaged() bool { return s.corrupt.Load() || s.reported.Load() }
+func (s *engineStore) Damaged() bool {
+	return s.damagedFiles.Load() > 0 || s.corrupt.Load() || s.reported.Load()
+}
 
-// Salvage implements damage.Salvager. If the repair fails, for example for lack of space, Salvage
-// reopens the database with its damage, and Damaged stays true.
-func (s *engineStore) Salvage(ctx context.Context) (ranges []damage.KeyRange, err error) {
+// Salvage implements damage.Salvager. If the repair fails, for example for lack of space, the
+// database stays usable with its damage, and Damaged stays true.
+func (s *engineStore) Salvage(ctx context.Context, suspend func() error) (ranges []damage.KeyRange, err error) {
+	s.reported.Store(true)
+	if !s.corrupt.Load() {
+		s.repairFiles(ctx, suspend)
+	}
 	if s.corrupt.Load() {
+		if err := suspend(); err != nil {
+			return nil, err
+		}
 		if err := s.reopen(ctx); err != nil {
 			s.corrupt.Store(true)
 			return nil, err
@@ -85,20 +106,35 @@ func (s *engineStore) Salvage(ctx context.Context) (ranges []damage.KeyRange, er
 	return ranges, err
 }
 
+const salvageFailed = "failed to quarantine corrupt files; reads of their damaged parts fail until a retry succeeds"
+
+// repairFiles removes the damaged files from the open database, or sets s.corrupt if it cannot.
+func (s *engineStore) repairFiles(ctx context.Context, suspend func() error) {
+	known := s.damagedFiles.Load()
+	switch err := s.current.Load().RepairFiles(ctx, suspend); {
+	case err == nil:
+		s.damagedFiles.Add(-known)
+	case errors.Is(err, engine.ErrCorruption):
+		s.opts.Logger.Warn("closing the store to check all of its files", "cause", withoutAdvice(err))
+		s.corrupt.Store(true)
+	case ctx.Err() == nil:
+		s.opts.Logger.Error(salvageFailed, "error", err)
+	}
+}
+
 // reopen closes, repairs and opens the database. It returns an error if the database stays closed.
 func (s *engineStore) reopen(ctx context.Context) error {
-	const failed = "failed to quarantine corrupt files; reads of their damaged parts fail until a retry succeeds"
 	db := s.current.Load()
 	// Losing unsynced writes would be safe only with a new incarnation.
 	if err := db.Sync(); err != nil && !errors.Is(err, engine.ErrClosed) {
-		s.opts.Logger.Error(failed, "error", err)
+		s.opts.Logger.Error(salvageFailed, "error", err)
 		return nil
 	}
 	_ = db.Close() // all writes are durable, and the repair finds any damage
 	s.longCall.Lock()
 	defer s.longCall.Unlock()
 	if err := s.repair(ctx); err != nil && ctx.Err() == nil {
-		s.opts.Logger.Error(failed, "error", err)
+		s.opts.Logger.Error(salvageFailed, "error", err)
 	}
 	return s.open()
 }
@@ -111,14 +147,19 @@ func (s *engineStore) repair(ctx context.Context) error {
 		return fmt.Errorf("%w; check the disk, or move the node's directory aside to rebuild the node from the other replicas", err)
 	}
 	s.corrupt.Store(false)
+	s.damagedFiles.Store(0)
 	return nil
 }
 
 // Acknowledge implements damage.Salvager.
 func (s *engineStore) Acknowledge() error {
 	lost, parent := filepath.Join(s.dir, filename.LostDir), filepath.Join(s.dir, quarantineDir)
-	if _, err := os.Stat(lost); !errors.Is(err, fs.ErrNotExist) {
-		err := os.MkdirAll(parent, 0o700)
+	reports, err := engine.RepairReports(s.dir, &s.opts)
+	if err != nil {
+		return err
+	}
+	if len(reports) > 0 { // a failed repair may leave only links, which its retry uses
+		err = os.MkdirAll(parent, 0o700)
 		if err == nil {
 			err = os.Rename(lost, filepath.Join(parent, time.Now().UTC().Format("20060102T150405.000Z")))
 		}

@@ -52,9 +52,10 @@ type engineStore struct {
 	timer   writeTimer          // measures the synced writes
 	copying *semaphore.Weighted // bytes in large batches, up to maxLargeBatchBytes
 
-	corrupt  atomic.Bool  // the database has met corruption since the last salvage
-	reported atomic.Bool  // the directory has repair reports that were not acknowledged
-	longCall sync.RWMutex // read-locked by the calls that may overlap with Salvage
+	damagedFiles atomic.Int64 // the files that the engine has reported since the last salvage
+	corrupt      atomic.Bool  // the database has met corruption that only an offline repair removes
+	reported     atomic.Bool  // the directory has repair reports that were not acknowledged
+	longCall     sync.RWMutex // read-locked by the calls that may overlap with Salvage
 }
 
 // openDB is a database with its pool of *engine.Batch.
@@ -70,7 +71,8 @@ func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSal
 	if s.opts.Logger == nil {
 		s.opts.Logger = slog.New(slog.DiscardHandler)
 	}
-	s.opts.Events = &engine.Events{Corruption: func(c engine.CorruptionInfo) { _ = s.readError(c.Err) }}
+	s.opts.Events = &engine.Events{Corruption: s.noteDamagedFile}
+	s.opts.RepairGrace = repairGrace
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
 		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))

@@ -55,7 +55,7 @@ func openEngineReplicaOn(t *testing.T, fs engine.FS, dir string, memory int64) *
 func (r *engineReplica) db() *openDB { return r.store.current.Load() }
 
 func (r *engineReplica) index() {
-	require.NoError(r.t, r.IndexVersions(r.guard.Lost().Records, func(float64, int) error { return nil }))
+	require.NoError(r.t, r.IndexVersions(r.guard.Lost().Records.Tokens(), func(float64, int) error { return nil }))
 }
 
 func numberedKey(i int) []byte { return fmt.Appendf(nil, "key%013d", i) }
@@ -138,12 +138,12 @@ func TestDamageToOneFamily(t *testing.T) {
 			}
 			lost := r.guard.Lost().Records
 			require.Equal(t, c.inValues, len(lost) > 0)
-			require.NotEmpty(t, r.Unindexed())
+			require.True(t, c.inValues || len(r.Unindexed()) > 0)
 			readAll := func() (valuesLoaded int64) {
 				before := r.ValuesLoaded()
 				for i, dot := range latest {
 					reply, err := r.Answer(&core.ReadRequest{Key: numberedKey(i), Digest: true})
-					if lost.Has(ring.TokenOf(numberedKey(i)).Hi) {
+					if lost.Has(numberedKey(i)) {
 						require.ErrorIs(t, err, core.ErrDamaged)
 						continue
 					}

@@ -124,6 +124,12 @@ const (
 	TrustSalvagedVersions
 	// KeepVersionsOfLostRecords keeps using the versions of damaged records.
 	KeepVersionsOfLostRecords
+	// KeepDigestsOfLostRecords keeps using the digests of damaged records.
+	KeepDigestsOfLostRecords
+	// TrustSalvagedDigests keeps the stored digests from which corrupt data has been removed.
+	TrustSalvagedDigests
+	// TrustFirstDamagedKey keeps using the key of a partition at which the damage begins.
+	TrustFirstDamagedKey
 	// WatchOnlyWakeUps omits the periodic reads of a watch.
 	WatchOnlyWakeUps
 	// NumSimulated is the number of mutants that the simulator detects, plus one for None.
@@ -271,6 +277,9 @@ func (m Mutant) String() string {
 		ReadUnindexedVersions:       "ReadUnindexedVersions",
 		TrustSalvagedVersions:       "TrustSalvagedVersions",
 		KeepVersionsOfLostRecords:   "KeepVersionsOfLostRecords",
+		KeepDigestsOfLostRecords:    "KeepDigestsOfLostRecords",
+		TrustSalvagedDigests:        "TrustSalvagedDigests",
+		TrustFirstDamagedKey:        "TrustFirstDamagedKey",
 		SkipPageSync:                "SkipPageSync",
 		WatchOnlyWakeUps:            "WatchOnlyWakeUps",
 		TrustDuplicateRejection:     "TrustDuplicateRejection",

@@ -98,6 +98,47 @@ func endOfKey(prefix []byte, token uint64, key []byte) []byte {
 	return b
 }
 
+// KeysAround places an arbitrary bound of Store keys within its partition. All entries of the keys
+// through below precede bound, and all entries of the keys after above follow it. A result is nil
+// if bound lies in no partition of space, or too close to the partition's end.
+func KeysAround(space Space, bound []byte) (below, above []byte) {
+	if len(bound) <= spaceBytes+keyHeader || bound[0] != byte(space) || binary.BigEndian.Uint16(bound[spaceBytes+8:]) != 0 {
+		return nil, nil
+	}
+	for i, part := range bytes.Split(bound[spaceBytes+keyHeader:], []byte{0}) {
+		if i == 0 {
+			above = bytes.Clone(part)
+		} else if rest, escaped := bytes.CutPrefix(part, []byte(escapedZero[1:])); escaped {
+			above = append(append(above, 0), rest...)
+		} else {
+			break
+		}
+	}
+	inPartition := func(key []byte) bool {
+		return ring.IsOrdered(key) && ring.TokenOf(key).Hi == binary.BigEndian.Uint64(bound[spaceBytes:])
+	}
+	if !inPartition(above) {
+		return nil, nil
+	}
+	below = bytes.Clone(above[:len(above)-1])
+	if last := above[len(above)-1]; last > 0 {
+		below = append(below, last-1, 0xff, 0xff)
+		below = below[:min(len(below), distrib.MaxKeyBytes)]
+	}
+	if !inPartition(below) {
+		return nil, above
+	}
+	return below, above
+}
+
+// DigestGridBits is the number of token bits that each level of the tree of digests adds.
+const DigestGridBits = 6
+
+// AppendDigestKey appends the Store key of the digest of the 2^shift aligned tokens around token.
+func AppendDigestKey(dst []byte, token uint64, shift uint8) []byte {
+	return append(binary.BigEndian.AppendUint64(append(dst, byte(SpaceDigest)), token>>shift<<shift), shift)
+}
+
 // CompareKeys orders keys as a Store does: by the upper 64 bits of their tokens, then by length,
 // and then by their bytes. The keys of ordered namespaces count as having the length 0.
 func CompareKeys(a, b []byte) int {

@@ -78,8 +78,8 @@ func loseDisk(t *testing.T, s *Server) {
 func TestRecoverReportsCorruptRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, s1, s2, _ := newRecoveryCluster(t)
-		require.NoError(t, s1.guard().SetLost(damage.Lost{Records: damage.Tokens{{First: 0, Last: 20}}}))
-		require.NoError(t, s2.guard().SetLost(damage.Lost{Registers: damage.Tokens{{First: 10, Last: 30}}}))
+		require.NoError(t, s1.guard().SetLost(damage.Lost{Records: damage.Keys{{First: 0, Last: 20}}}))
+		require.NoError(t, s2.guard().SetLost(damage.Lost{Registers: damage.Keys{{First: 10, Last: 30}}}))
 		_, err := s1.Recover(t.Context(), &api.RecoverRequest{})
 		require.ErrorContains(t, err, "corrupt on n1,n2")
 

@@ -183,14 +183,7 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		}
 	}
 	s.reportStep("loading hints and range digests")
-	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints or digests yet
-		s.corruptions++
-		s.reportStep("quarantining corrupt files")
-		if err = s.guard().Quarantine(ctx, func() error { return nil }); err == nil {
-			err = s.openStorage()
-		}
-	}
-	if err != nil {
+	if err := damage.RetryDamaged(func() error { return s.openStorageOrQuarantine(ctx) }); err != nil {
 		return err
 	}
 	if err := s.connectComponents(); err != nil {
@@ -207,6 +200,17 @@ func (s *Server) startGossip(ctx context.Context) (err error) {
 	list, _ := s.helloAll(ctx, s.startAddrs(v, 0), v.Topology.ClusterID, false) // syncWithPeers retries failures
 	s.Gossip, err = s.opts.Network.StartGossip(seedsOf(v, list), func() { sched.Notify(s.hintsWake) })
 	return err
+}
+
+// openStorageOrQuarantine is like openStorage, but removes any damage that has made it fail.
+func (s *Server) openStorageOrQuarantine(ctx context.Context) error {
+	err := s.openStorage()
+	if !errors.Is(err, core.ErrDamaged) {
+		return err
+	}
+	s.corruptions++
+	s.reportStep("quarantining corrupt files")
+	return cmp.Or(s.guard().Quarantine(ctx, func() error { return nil }), err) // nothing else has read the hints or digests yet
 }
 
 // openStorage opens the components that keep their state in the store.

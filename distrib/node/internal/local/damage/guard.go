@@ -78,7 +78,8 @@ func (g *Guard) ReadUnguarded(read func(Store) error) error {
 func (g *Guard) Lost() Lost { return *g.lost.Load() }
 
 var (
-	errLost      = fmt.Errorf("the range has not been restored from other replicas yet: %w", core.ErrDamaged)
+	// ErrLost is the error for a key that is lost.
+	ErrLost      = fmt.Errorf("the range has not been restored from other replicas yet: %w", core.ErrDamaged)
 	errSuspended = fmt.Errorf("the store is closed while its corrupt files are quarantined: %w", core.ErrDamaged)
 )
 
@@ -105,7 +106,7 @@ func (g *Guard) Get(key []byte) ([]byte, error) {
 	}
 	defer g.leave()
 	if g.lost.Load().has(key) {
-		return nil, errLost
+		return nil, ErrLost
 	}
 	return g.store.Get(key)
 }
@@ -124,7 +125,7 @@ func (g *Guard) Apply(ops []core.Op, sync core.Sync) error {
 	lost := g.lost.Load()
 	for _, op := range ops {
 		if lost.has(op.Key) {
-			return errLost
+			return ErrLost
 		}
 	}
 	return g.apply(ops, sync)
@@ -142,7 +143,7 @@ func (g *Guard) Scan(lower, upper []byte, visit func(key, value []byte) error) e
 	}
 	err := g.store.Scan(lower, upper, g.untilSuspended(visit))
 	if err == nil && stop != nil {
-		return errLost
+		return ErrLost
 	}
 	return err
 }
@@ -154,7 +155,7 @@ func (g *Guard) ScanReverse(lower, upper []byte, visit func(key, value []byte) e
 	}
 	defer g.leave()
 	if g.lost.Load().firstIn(KeyRange{lower, upper}) != nil {
-		return errLost
+		return ErrLost
 	}
 	return g.store.ScanReverse(lower, upper, g.untilSuspended(visit))
 }
@@ -176,7 +177,7 @@ func (g *Guard) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	}
 	defer g.leave()
 	if g.lost.Load().firstIn(KeyRange{lower, upper}) != nil {
-		return errLost
+		return ErrLost
 	}
 	return g.store.DeleteRange(lower, upper, sync)
 }
@@ -194,7 +195,7 @@ func (g *Guard) Backfill(ctx context.Context, prepare func() ([]core.Op, error))
 		ops, err := prepare()
 		lost := g.lost.Load()
 		if slices.ContainsFunc(ops, func(op core.Op) bool { return lost.has(op.Key) }) {
-			return nil, errLost
+			return nil, ErrLost
 		}
 		return ops, err
 	})

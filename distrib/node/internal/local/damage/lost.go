@@ -16,18 +16,23 @@ import (
 // be missing, may have an older value, or may exist although it was deleted. A Lost is stored as
 // JSON, so the field names must not change. Its slices are immutable.
 type Lost struct {
-	Records, Registers Tokens
+	// The versions of lost records are lost too.
+	Records, Registers Keys
 	// Markers means that the markers of the current reaping round are lost.
 	Markers bool
-	// Hints means that hints or dirty slots were discarded, so the replicas of any key may differ.
-	Hints bool
+	// Hints means that hints or dirty slots were discarded, so replicas may differ. HintTokens
+	// limits that to some tokens, unless it is empty.
+	Hints      bool
+	HintTokens Tokens `json:",omitempty"`
+	// Uncounted means that the node must count its remaining hints before it uses any of them.
+	Uncounted bool `json:"-"`
 }
 
 // Empty reports whether nothing is lost.
 func (l *Lost) Empty() bool { return len(l.Records)+len(l.Registers) == 0 && !l.Markers && !l.Hints }
 
-// In returns the field for core.SpaceData or core.SpaceRegister.
-func (l *Lost) In(space core.Space) *Tokens {
+// In returns the field for core.SpaceData, core.SpaceVersion or core.SpaceRegister.
+func (l *Lost) In(space core.Space) *Keys {
 	if space == core.SpaceRegister {
 		return &l.Registers
 	}
@@ -35,41 +40,50 @@ func (l *Lost) In(space core.Space) *Tokens {
 }
 
 // Tokens returns the tokens whose records or registers are lost.
-func (l *Lost) Tokens() Tokens { return merge(slices.Concat(l.Records, l.Registers)) }
+func (l *Lost) Tokens() Tokens { return l.Records.With(l.Registers...).Tokens() }
 
-// add includes the given ranges of store keys in l. It widens them to whole tokens, because a
-// record may consist of several entries. The head of a record may hold the key's register.
-func (l *Lost) add(ranges []KeyRange) {
-	for _, space := range []core.Space{core.SpaceData, core.SpaceRegister} {
-		list := slices.Clone(*l.In(space))
-		for _, r := range ranges {
-			if r, ok := r.within(space); ok {
-				list = append(list, ring.Span{First: tokenOf(space, r.Lower), Last: tokenOf(space, r.Upper)})
-			}
-		}
-		*l.In(space) = merge(list)
+// Unhinted returns the tokens whose hints or dirty slots were discarded.
+func (l *Lost) Unhinted() Tokens {
+	if l.Hints && len(l.HintTokens) == 0 {
+		return AllKeys().Tokens()
 	}
-	l.Registers = merge(slices.Concat(l.Registers, l.Records))
+	return l.HintTokens
+}
+
+func (l *Lost) addHints(tokens ring.Span) {
+	l.HintTokens = l.Unhinted().With(tokens)
+	l.Hints = true
+}
+
+// add includes the given ranges of store keys in l. It widens them to whole keys, because a record
+// may consist of several entries. The head of a record may hold the key's register.
+func (l *Lost) add(ranges []KeyRange) {
+	l.Records = l.Records.With(keysIn(core.SpaceData, ranges)...)
+	l.Registers = l.Registers.With(keysIn(core.SpaceRegister, ranges)...).With(l.Records...)
 	l.Markers = l.Markers || overlaps(ranges, core.SpaceDead)
-	l.Hints = l.Hints || overlaps(ranges, core.SpaceHint)
+	for _, r := range ranges {
+		if r, ok := r.within(core.SpaceHint); ok {
+			_, tokens := wholeHints(r)
+			l.addHints(tokens)
+		}
+	}
 }
 
 // firstIn returns the first lost store key in r, or nil.
 func (l *Lost) firstIn(r KeyRange) []byte {
-	for _, space := range []core.Space{core.SpaceData, core.SpaceRegister} {
-		r, ok := r.within(space)
-		if !ok {
-			continue
-		}
-		if s, ok := l.In(space).next(tokenOf(space, r.Lower)); ok {
-			key, _ := core.TokenBounds([]byte{byte(space)}, s.First, s.Last)
-			if bytes.Compare(key, r.Upper) < 0 {
-				return slices.MaxFunc([][]byte{key, r.Lower}, bytes.Compare)
-			}
-		}
+	if l.Empty() {
+		return nil
 	}
-	if r, ok := r.within(core.SpaceDead); ok && l.Markers {
-		return r.Lower
+	for _, space := range []core.Space{core.SpaceData, core.SpaceRegister, core.SpaceHint, core.SpaceDead, core.SpaceVersion} {
+		switch r, ok := r.within(space); {
+		case !ok:
+		case space != core.SpaceHint && space != core.SpaceDead:
+			if key := l.In(space).nextEntry(r.Lower); key != nil && r.contains(key) {
+				return key
+			}
+		case l.has(r.Lower):
+			return r.Lower
+		}
 	}
 	return nil
 }
@@ -77,10 +91,10 @@ func (l *Lost) firstIn(r KeyRange) []byte {
 // has reports whether a store key is lost.
 func (l *Lost) has(key []byte) bool {
 	switch space := spaceOf(key); space {
-	case core.SpaceData, core.SpaceRegister:
-		return l.In(space).Has(tokenOf(space, key))
+	case core.SpaceData, core.SpaceRegister, core.SpaceVersion:
+		return l.In(space).hasEntry(key)
 	default:
-		return space == core.SpaceDead && l.Markers
+		return (space == core.SpaceDead && l.Markers) || (space == core.SpaceHint && l.Uncounted)
 	}
 }
 
@@ -96,8 +110,13 @@ func tokenOf(space core.Space, key []byte) uint64 {
 	if spaceOf(key) != space {
 		return math.MaxUint64
 	}
+	return leadingToken(key[1:])
+}
+
+// leadingToken returns the token at the start of b, which may be cut short.
+func leadingToken(b []byte) uint64 {
 	var token [8]byte
-	copy(token[:], key[1:])
+	copy(token[:], b)
 	return binary.BigEndian.Uint64(token[:])
 }
 
@@ -106,6 +125,10 @@ type KeyRange struct{ Lower, Upper []byte }
 
 func wholeSpace(space core.Space) KeyRange {
 	return KeyRange{[]byte{byte(space)}, []byte{byte(space) + 1}}
+}
+
+func (r KeyRange) contains(key []byte) bool {
+	return bytes.Compare(r.Lower, key) <= 0 && (r.Upper == nil || bytes.Compare(key, r.Upper) < 0)
 }
 
 // within returns the part of r that lies in space, and whether there is one.

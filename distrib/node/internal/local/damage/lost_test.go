@@ -34,18 +34,18 @@ func TestTokens(t *testing.T) {
 
 func TestAdd(t *testing.T) {
 	record := func(token uint64) []byte { return core.HeadKey(core.DataPrefix(), token, []byte("k")) }
-	all := Tokens{{First: 0, Last: math.MaxUint64}}
+	all := AllKeys()
 	for _, c := range []struct {
 		r    KeyRange
 		want Lost
 	}{
-		{KeyRange{record(5), record(9)}, Lost{Records: Tokens{{First: 5, Last: 9}}, Registers: Tokens{{First: 5, Last: 9}}}},
-		{KeyRange{nil, record(9)}, Lost{Records: Tokens{{First: 0, Last: 9}}, Registers: Tokens{{First: 0, Last: 9}}}},
+		{KeyRange{record(5), record(9)}, Lost{Records: Keys{{First: 5, Last: 9}}, Registers: Keys{{First: 5, Last: 9}}}},
+		{KeyRange{nil, record(9)}, Lost{Records: Keys{{First: 0, Last: 9}}, Registers: Keys{{First: 0, Last: 9}}}},
 		{KeyRange{nil, core.DataPrefix()}, Lost{}},
-		{KeyRange{record(5), []byte{0x11}}, Lost{Records: Tokens{{First: 5, Last: math.MaxUint64}}, Registers: Tokens{{First: 5, Last: math.MaxUint64}}}},
-		{KeyRange{[]byte{0x11}, []byte{0x20, 1}}, Lost{Registers: Tokens{{First: 0, Last: 1 << 56}}}},
-		{KeyRange{core.HintPrefix(2), core.HintPrefix(3)}, Lost{Hints: true}},
-		{KeyRange{}, Lost{Records: all, Registers: all, Hints: true, Markers: true}},
+		{KeyRange{record(5), []byte{0x11}}, Lost{Records: Keys{{First: 5, Last: math.MaxUint64}}, Registers: Keys{{First: 5, Last: math.MaxUint64}}}},
+		{KeyRange{[]byte{0x11}, []byte{0x20, 1}}, Lost{Registers: Keys{{First: 0, Last: 1<<56 - 1}}}},
+		{KeyRange{core.HintPrefix(2), core.HintPrefix(3)}, Lost{Hints: true, HintTokens: all.Tokens()}},
+		{KeyRange{}, Lost{Records: all, Registers: all, Hints: true, HintTokens: all.Tokens(), Markers: true}},
 	} {
 		var got Lost
 		got.add([]KeyRange{c.r})
@@ -56,5 +56,7 @@ func TestAdd(t *testing.T) {
 func TestWholeHints(t *testing.T) {
 	hint := func(token uint64) []byte { return core.HeadKey(core.HintPrefix(2), token, []byte("k")) }
 	lower, upper := core.TokenBounds(core.HintPrefix(2), 5, 9)
-	require.Equal(t, KeyRange{lower, upper}, wholeHints(KeyRange{hint(5), hint(9)}))
+	whole, tokens := wholeHints(KeyRange{hint(5), hint(9)})
+	require.Equal(t, KeyRange{lower, upper}, whole)
+	require.Equal(t, ring.Span{First: 5, Last: 9}, tokens)
 }

@@ -1,14 +1,18 @@
 package damage
 
 import (
+	"bytes"
 	"context"
-	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -27,10 +31,11 @@ type Salvager interface {
 	Verify(ctx context.Context, from ScrubPosition, progress func(ScrubPosition)) error
 	// Damaged reports whether the caller must call Salvage and then Acknowledge.
 	Damaged() bool
-	// Salvage moves the damaged parts out of the store. The returned ranges cover every key that
+	// Salvage moves the known damage out of the store. The returned ranges cover every key that
 	// any call has affected since the last Acknowledge, including calls before a crash. All other
-	// writes survive. After an error, the store is unusable until Salvage has succeeded.
-	Salvage(ctx context.Context) ([]KeyRange, error)
+	// writes survive. The store may be in use until a call of suspend has returned nil. If Salvage
+	// fails after that, the store is unusable until it has succeeded.
+	Salvage(ctx context.Context, suspend func() error) ([]KeyRange, error)
 	// Acknowledge makes the store forget the ranges that Salvage has returned.
 	Acknowledge() error
 }
@@ -43,20 +48,35 @@ func (g *Guard) Found() bool {
 	return ok && (s.Damaged() || g.suspended.Load())
 }
 
-// Suspended reports whether Quarantine is running or has failed.
+// Suspended reports whether Quarantine is changing the store, or has failed at that.
 func (g *Guard) Suspended() bool { return g.suspended.Load() }
 
 // Open loads the Guard's state. If the store is known to be damaged, Open first does the work of
 // Quarantine. If the damage has reached both copies of core.SpaceMeta, all keys are lost, and the
 // node starts as it would on an empty store.
 func (g *Guard) Open(ctx context.Context) error {
+	return RetryDamaged(func() error { return g.open(ctx) })
+}
+
+// RetryDamaged calls attempt again while it returns core.ErrDamaged, up to a limit. A salvage
+// removes only the known damage, so the reads that follow it may find another damaged file.
+func RetryDamaged(attempt func() error) error {
+	const maxAttempts = 32
+	for n := 1; ; n++ {
+		if err := attempt(); !errors.Is(err, core.ErrDamaged) || n == maxAttempts {
+			return err
+		}
+	}
+}
+
+func (g *Guard) open(ctx context.Context) error {
 	if !g.Found() {
 		err := g.load()
 		if !g.Found() {
 			return err
 		}
 	}
-	ranges, err := g.store.(Salvager).Salvage(ctx)
+	ranges, err := g.store.(Salvager).Salvage(ctx, func() error { return nil })
 	if err != nil {
 		return err
 	}
@@ -66,7 +86,8 @@ func (g *Guard) Open(ctx context.Context) error {
 	case !overlaps(ranges, core.SpaceMetaCopy):
 		g.meta, err = g.readMeta(core.SpaceMetaCopy)
 	default:
-		g.meta, ranges = map[string][]byte{}, []KeyRange{{}} // any range may have been lost before
+		g.meta = map[string][]byte{}
+		ranges = []KeyRange{{}} // any range may have been lost before
 	}
 	if err != nil {
 		return err
@@ -75,7 +96,9 @@ func (g *Guard) Open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lost.Hints = lost.Hints || overlaps(ranges, core.SpaceMeta) // the dirty slots have no copy
+	if overlaps(ranges, core.SpaceMeta) { // the dirty slots have no copy
+		lost.addHints(ring.Span{Last: math.MaxUint64})
+	}
 	if err := g.record(lost, ranges); err != nil {
 		return err
 	}
@@ -126,30 +149,43 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 	return nil
 }
 
-// Quarantine removes the corruption that Found has reported, and adds the affected ranges to the
-// Lost. It discards the affected hints and all of core.SpaceDigest and core.SpaceDeadline, extends
-// the set of unindexed tokens, and then calls reload. All use of the Guard as a Store fails
-// meanwhile, and after an error until Quarantine has succeeded.
-func (g *Guard) Quarantine(ctx context.Context, reload func() error) error {
-	failedBefore := g.suspended.Swap(true)
-	if cancel := g.cancelBackfill.Load(); cancel != nil {
-		(*cancel)()
-	}
-	for g.calls.Load() > 0 {
-		if err := sched.Sleep(ctx, g.sched, time.Millisecond); err != nil {
-			g.suspended.Store(failedBefore)
-			return err
-		}
-	}
-	ranges, err := g.store.(Salvager).Salvage(ctx)
+// Quarantine removes the corruption that Found has reported. It adds the affected ranges and the
+// keys in distrust to the Lost, discards the entries that depend on them, and then calls reload.
+// All use of the Guard as a Store fails from the first change of the store until Quarantine has
+// succeeded.
+func (g *Guard) Quarantine(ctx context.Context, reload func() error, distrust ...Span) error {
+	ranges, err := g.store.(Salvager).Salvage(ctx, func() error { return g.suspend(ctx) })
 	if err == nil {
-		err = g.record(g.Lost(), ranges)
+		err = g.suspend(ctx)
 	}
+	if err != nil {
+		return err
+	}
+	for _, s := range distrust {
+		lower, upper := s.Bounds(core.DataPrefix())
+		ranges = append(ranges, KeyRange{lower, upper})
+	}
+	err = g.record(g.Lost(), ranges)
 	if err == nil {
 		err = reload()
 	}
 	g.suspended.Store(err != nil)
 	return err
+}
+
+// suspend makes new calls of the store fail, and waits for those in flight.
+func (g *Guard) suspend(ctx context.Context) error {
+	before := g.suspended.Swap(true)
+	if cancel := g.cancelBackfill.Load(); cancel != nil {
+		(*cancel)()
+	}
+	for g.calls.Load() > 0 {
+		if err := sched.Sleep(ctx, g.sched, time.Millisecond); err != nil {
+			g.suspended.Store(before)
+			return err
+		}
+	}
+	return nil
 }
 
 // record adds the result of a salvage to lost, and stores it. The store reports the same ranges
@@ -158,19 +194,9 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 	if !mutants.Enabled(mutants.TrustSalvagedRanges) {
 		lost.add(ranges)
 	}
-	for _, r := range ranges {
-		if r, ok := r.within(core.SpaceHint); ok {
-			r = wholeHints(r)
-			if err := g.store.DeleteRange(r.Lower, r.Upper, core.SyncLater); err != nil {
-				return fmt.Errorf("discard damaged hints: %w", err)
-			}
-		}
-	}
-	// Either these entries or the records that they describe may have changed.
-	for _, space := range []core.Space{core.SpaceDigest, core.SpaceDeadline} {
-		r := wholeSpace(space)
+	for _, r := range discarded(ranges) {
 		if err := g.store.DeleteRange(r.Lower, r.Upper, core.SyncLater); err != nil {
-			return fmt.Errorf("discard the range digests and the index of deadlines: %w", err)
+			return fmt.Errorf("discard damaged hints, digests or deadlines: %w", err)
 		}
 	}
 	var ops []core.Op
@@ -183,22 +209,60 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 			ops = puts(g.meta) // no call of Apply is in flight
 		}
 	}
-	unindex, err := g.unindex(lost.Tokens(), ranges)
+	unindex, err := g.unindex(ranges)
 	if err != nil {
 		return err
 	}
-	if err := g.setLost(lost, append(ops, unindex...)); err != nil {
+	if err := g.setLost(lost, slices.Concat(ops, unindex, enclosingDigests(keysIn(core.SpaceData, ranges)))); err != nil {
 		return err
 	}
 	return g.store.(Salvager).Acknowledge()
 }
 
-// wholeHints widens a range in core.SpaceHint so that it splits no record.
-func wholeHints(r KeyRange) KeyRange {
+// discarded returns the hints, digests and deadlines that damage to ranges makes unusable. The
+// deadlines of lost keys stay, because that index may have stale entries.
+func discarded(ranges []KeyRange) (list []KeyRange) {
+	for _, r := range ranges {
+		if r, ok := r.within(core.SpaceHint); ok {
+			r, _ = wholeHints(r)
+			list = append(list, r)
+		}
+		if r, ok := r.within(core.SpaceDigest); ok && !mutants.Enabled(mutants.TrustSalvagedDigests) {
+			list = append(list, r)
+		}
+	}
+	for _, s := range keysIn(core.SpaceData, ranges).Tokens() {
+		lower, upper := core.TokenBounds([]byte{byte(core.SpaceDigest)}, s.First, s.Last)
+		list = append(list, KeyRange{lower, upper})
+	}
+	if overlaps(ranges, core.SpaceDeadline) { // its order does not bound the affected keys
+		list = append(list, wholeSpace(core.SpaceDeadline))
+	}
+	return list
+}
+
+// enclosingDigests returns the operations that delete any digest that starts before a span of k and
+// extends into it.
+func enclosingDigests(k Keys) (ops []core.Op) {
+	for _, s := range k.Tokens() {
+		for shift := 64 - core.DigestGridBits; shift > 0; shift -= core.DigestGridBits {
+			ops = append(ops, core.Op{Key: core.AppendDigestKey(nil, s.First, uint8(shift)), Delete: true})
+		}
+	}
+	return ops
+}
+
+// wholeHints widens a range in core.SpaceHint so that it splits no record. It also bounds the
+// tokens of those hints.
+func wholeHints(r KeyRange) (KeyRange, ring.Span) {
 	const target, token = 1 + 8, 1 + 8 + 8 // where these parts of a key end
+	tokens := ring.Span{Last: math.MaxUint64}
+	if len(r.Lower) >= target && bytes.HasPrefix(r.Upper, r.Lower[:target]) {
+		tokens = ring.Span{First: leadingToken(r.Lower[target:]), Last: leadingToken(r.Upper[target:])}
+	}
 	r.Lower = r.Lower[:min(len(r.Lower), token)]
 	if len(r.Upper) > token {
-		_, r.Upper = core.TokenBounds(r.Upper[:target], 0, binary.BigEndian.Uint64(r.Upper[target:]))
+		_, r.Upper = core.TokenBounds(r.Upper[:target], 0, leadingToken(r.Upper[target:]))
 	}
-	return r
+	return r, tokens
 }

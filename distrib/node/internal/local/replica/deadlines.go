@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
 // Overview of the index of deadlines
@@ -28,8 +29,10 @@ import (
 // Each write stores its entry in the same batch. The index may also have stale entries, for example
 // after a DeleteRange. Its readers compare each entry with the key's state, and delete stale ones.
 //
-// A quarantine discards the index, and a store from an older build has none. Reaping is safe only
-// if it finds every dead register, so the index counts as complete only after a scan has built it.
+// Damage to the index discards it, and a store from an older build has none. Reaping is safe only
+// if it finds every dead register, so the index counts as complete only after a scan has built it,
+// and while no key is lost. A Rewriter stores the entries of the keys that it restores.
+//
 // A build stores a unique number before and after its scan. If the two are equal, the index has not
 // been discarded since the scan began.
 
@@ -204,6 +207,9 @@ var (
 
 // indexBuild returns the number of the build that has completed the index, or nil.
 func (r *Replica) indexBuild() ([]byte, error) {
+	if lost := r.lost(); len(lost.Records)+len(lost.Registers) > 0 {
+		return nil, damage.ErrLost
+	}
 	begun, err := r.opts.Store.Get(indexBegunKey)
 	var built []byte
 	if err == nil {

@@ -29,14 +29,14 @@ import (
 //
 //   - A stored leaf matches its records after every batch, and therefore after any crash. A batch
 //     that changes a record also rewrites or deletes the stored leaf.
-//   - No leaf that overlaps a lost range is known or stored. A quarantine drops all digests, and
+//   - No leaf that overlaps a lost range is known or stored. A quarantine drops those leaves, and
 //     the scan of a lost range fails. A Rewriter can therefore ignore the tree.
 //
 // The lock order is Replica.deleteMu, then the stripes, then the leaves in token order. No leaf is
 // locked during an fsync.
 
 const (
-	gridBits  = 6 // the token bits that each level of the tree adds
+	gridBits  = core.DigestGridBits
 	rootShift = 64
 	minShift  = rootShift - 5*gridBits // of the deepest leaves
 )
@@ -179,8 +179,7 @@ var digestPrefix = []byte{byte(core.SpaceDigest)}
 
 // op returns the operation that stores a known leaf, or deletes the entry of any other leaf.
 func (n *digestNode) op() core.Op {
-	b := append(make([]byte, 0, leafKeyBytes+leafValueBytes), digestPrefix...)
-	b = append(binary.BigEndian.AppendUint64(b, n.first), n.shift)
+	b := core.AppendDigestKey(make([]byte, 0, leafKeyBytes+leafValueBytes), n.first, n.shift)
 	if n.state != leafKnown {
 		return core.Op{Key: b, Delete: true}
 	}
@@ -263,6 +262,13 @@ func (r *Replica) ForgetDigests(first, last uint64) {
 			r.digests.forget(n)
 		}
 	})
+}
+
+// ForgetLostDigests forgets the digests that cover a lost record. Call it before a quarantine ends.
+func (r *Replica) ForgetLostDigests() {
+	for _, s := range r.lost().Records {
+		r.digests.each(s.First, s.Last, r.digests.forget)
+	}
 }
 
 // deleteDigests forgets the leaves that overlap a range, and deletes their entries. The caller must

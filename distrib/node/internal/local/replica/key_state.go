@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
 // Overview of how registers are stored
@@ -114,8 +115,12 @@ func (r *Replica) readSeparate(key []byte) (s register.State, inline bool, err e
 // scanSeparate is like Scan, but visits the registers that are separate, including those that
 // hold only a promise.
 func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
+	return r.scanSeparateIn(damage.Span{First: first, Last: last}, visit)
+}
+
+func (r *Replica) scanSeparateIn(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
 	prefix := core.RegisterPrefix()
-	lower, upper := core.TokenBounds(prefix, first, last)
+	lower, upper := span.Bounds(prefix)
 	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
 		token, key, _, err := core.ParseKey(prefix, k)
 		if err != nil || len(v) == 0 {

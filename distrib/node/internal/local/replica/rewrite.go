@@ -7,13 +7,13 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
-	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// Rewriter rewrites the records or the registers of token ranges that the replica cannot access,
-// because its store is a damage.Guard. Call Discard or Keep for each page, Add for the entries from
-// other replicas, and then Finish. The writes become durable with the store's next sync.
+// Rewriter rewrites the records or the registers of keys that the replica cannot access,
+// because its store is a damage.Guard. The writes become durable with the store's next sync.
 //
 // A range that has lost its records has lost its inline registers with them, and the caller must
 // rewrite its registers first. A Rewriter moves no register into a head, so that discarding the
@@ -22,39 +22,90 @@ import (
 //
 // A Rewriter must not be used for the same range twice, and is not safe for concurrent use.
 type Rewriter struct {
-	live       *Replica
-	raw        *Replica // on the unguarded store; it has its own locks
-	space      core.Space
-	recordLost func(token uint64) bool
+	live        *Replica
+	raw         *Replica // on the unguarded store; it has its own locks
+	space       core.Space
+	lostRecords damage.Keys
 }
 
-// Rewriter returns a Rewriter for core.SpaceData or core.SpaceRegister. recordLost reports whether
-// the records of a token are lost.
-func (r *Replica) Rewriter(unguarded core.Store, space core.Space, recordLost func(token uint64) bool) *Rewriter {
+// lost returns the parts of the replica that its store refuses.
+func (r *Replica) lost() damage.Lost {
+	if g, ok := r.opts.Store.(*damage.Guard); ok && core.Space(r.opts.Prefix[0]) == core.SpaceData {
+		return g.Lost()
+	}
+	return damage.Lost{}
+}
+
+// Rewriter returns a Rewriter for core.SpaceData or core.SpaceRegister.
+func (r *Replica) Rewriter(unguarded core.Store, space core.Space, lostRecords damage.Keys) *Rewriter {
 	opts := r.opts
 	opts.Store = unguarded
-	return &Rewriter{live: r, raw: New(opts), space: space, recordLost: recordLost}
+	return &Rewriter{live: r, raw: New(opts), space: space, lostRecords: lostRecords}
 }
 
-// Discard deletes the entries from the cursor of q through the key end, or through q.Last if end is
-// nil.
-func (x *Rewriter) Discard(q *core.KeysRequest, end []byte) error {
-	lower, upper := q.Bounds([]byte{byte(x.space)}, end)
-	if err := x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil || x.space == core.SpaceData {
+// Rewrite replaces the entries of span with the merged pages of other replicas. If keep is set, it
+// merges the pages into the existing entries, although those may be old.
+func (x *Rewriter) Rewrite(span damage.Span, pages []core.Page, keep bool) (err error) {
+	if keep {
+		err = x.keep(span)
+	} else {
+		lower, upper := span.Bounds([]byte{byte(x.space)})
+		err = x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+	}
+	var separate []string
+	if err == nil && x.space == core.SpaceRegister {
+		separate, err = x.restoreInline(span)
+	}
+	for i := 0; i < len(pages) && err == nil; i++ {
+		err = x.add(pages[i].Entries)
+	}
+	if err == nil {
+		err = x.markRegisters(span)
+	}
+	switch {
+	case err != nil || x.live.coverage.Load() == nil:
 		return err
+	case x.space == core.SpaceRegister:
+		return x.live.correctEntries(separate, x.raw)
 	}
-	return x.restoreInline(q, end, false)
+	return x.correctVersions(span)
 }
 
-// Keep makes the entries of a page usable although they may be old. It deletes the records that
-// lack a separately stored value. The others forget their last dot, because it may be outdated.
-func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
-	if x.space == core.SpaceRegister {
-		return x.restoreInline(q, end, true)
+// correctVersions makes the index of versions match the restored records of span.
+func (x *Rewriter) correctVersions(span damage.Span) error {
+	for more := !mutants.Enabled(mutants.KeepVersionsOfLostRecords); more; {
+		end, _, err := x.raw.correctPage(span)
+		if err != nil {
+			return err
+		}
+		_, span, more = span.Split(end)
 	}
-	lower, upper := q.Bounds(x.raw.opts.Prefix, end)
+	return nil
+}
+
+// keep makes the entries of span usable. The index of deadlines may lack them, so it becomes
+// incomplete.
+func (x *Rewriter) keep(span damage.Span) error {
+	err := x.raw.opts.Store.Apply([]core.Op{{Key: indexBegunKey, Delete: true}}, core.SyncLater)
+	for _, part := range x.lostRecords.Within(span) {
+		switch {
+		case err != nil:
+		case x.space == core.SpaceRegister:
+			err = x.keepInline(part)
+		default:
+			err = x.keepRecords(part)
+		}
+	}
+	return err
+}
+
+// keepRecords deletes the records that lack a separately stored value. The others forget their last
+// dot, because it may be outdated.
+func (x *Rewriter) keepRecords(span damage.Span) error {
+	lower, upper := span.Bounds(x.raw.opts.Prefix)
 	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
-		head, next := x.raw.headKey(key), core.Head{Record: h.Record} // Finish sets HasRegister again
+		head := x.raw.headKey(key)
+		next := core.Head{Record: h.Record} // markRegisters sets HasRegister again
 		switch err := x.raw.loadValues(head, &h, h.Record); {
 		case errors.Is(err, core.ErrNotFound):
 			next.Record = nil
@@ -69,20 +120,33 @@ func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
 	})
 }
 
-// restoreInline restores the entries of the inline registers of a page. If keepLost is set, it
-// also copies the registers out of the lost records.
-func (x *Rewriter) restoreInline(q *core.KeysRequest, end []byte, keepLost bool) error {
-	lower, upper := q.Bounds(x.raw.opts.Prefix, end)
-	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(token uint64, key []byte, h core.Head) error {
-		lost := x.recordLost(token)
-		if h.Register == nil || (lost && !keepLost) {
+// restoreInline restores the entries of the inline registers in intact records. It returns the keys
+// of the other intact records that had a register.
+func (x *Rewriter) restoreInline(span damage.Span) (separate []string, _ error) {
+	for _, part := range (damage.Keys{span}).Without(x.lostRecords) {
+		if err := x.live.scanVersionsIn(part, func(_ uint64, key []byte, h core.Head) error {
+			c := newBatch()
+			if h.Register != nil {
+				c.markInline(key)
+			} else if h.HasRegister {
+				separate = append(separate, string(key))
+			}
+			return x.raw.apply(c, core.SyncLater)
+		}); err != nil {
+			return nil, err
+		}
+	}
+	return separate, nil
+}
+
+// keepInline copies the registers out of lost records.
+func (x *Rewriter) keepInline(span damage.Span) error {
+	lower, upper := span.Bounds(x.raw.opts.Prefix)
+	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
+		if h.Register == nil {
 			return nil
 		}
 		c := newBatch()
-		if !lost {
-			c.markInline(key)
-			return x.raw.apply(c, core.SyncLater)
-		}
 		s, err := x.raw.registerOf(key, &h)
 		if errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
 			return nil
@@ -94,8 +158,8 @@ func (x *Rewriter) restoreInline(q *core.KeysRequest, end []byte, keepLost bool)
 	})
 }
 
-// Add merges records as Replica.MergePage does, or adopts registers as Replica.AdoptPage does.
-func (x *Rewriter) Add(entries []core.PageEntry) error {
+// add merges records as Replica.MergePage does, or adopts registers as Replica.AdoptPage does.
+func (x *Rewriter) add(entries []core.PageEntry) error {
 	if x.space == core.SpaceData {
 		_, err := x.raw.MergePage(entries)
 		return err
@@ -117,8 +181,8 @@ func (x *Rewriter) Add(entries []core.PageEntry) error {
 // an inline register that is intact.
 func (x *Rewriter) adopt(c *batch, key []byte, other *register.State) error {
 	own, inline, err := x.raw.readSeparate(key)
-	if inline && !x.recordLost(ring.TokenOf(key).Hi) {
-		h, err := x.raw.readHead(x.raw.headKey(key))
+	if inline && !x.lostRecords.Has(key) {
+		h, err := x.live.readVersions(key)
 		if err != nil || h.Register != nil {
 			return err
 		}
@@ -132,15 +196,15 @@ func (x *Rewriter) adopt(c *batch, key []byte, other *register.State) error {
 	return nil
 }
 
-// Finish sets core.Head.HasRegister for the keys of a range that have a register. When it restores
-// registers, it skips the lost records, because their own restore will mark them.
-func (x *Rewriter) Finish(first, last uint64) error {
+// markRegisters sets core.Head.HasRegister for the keys of span that have a register. When it
+// restores registers, it skips the lost records, because their own restore will mark them.
+func (x *Rewriter) markRegisters(span damage.Span) error {
 	records := x.raw
 	if x.space == core.SpaceRegister {
 		records = x.live
 	}
-	return x.raw.scanSeparate(first, last, func(token uint64, key, _ []byte, s *register.State) error {
-		if !s.HasValue() || (records == x.live && x.recordLost(token)) {
+	return x.raw.scanSeparateIn(span, func(_ uint64, key, _ []byte, s *register.State) error {
+		if !s.HasValue() || (records == x.live && x.lostRecords.Has(key)) {
 			return nil
 		}
 		return records.markRegister(key)

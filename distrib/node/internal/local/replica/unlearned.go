@@ -17,7 +17,7 @@ import (
 // stays separate, with its values. Once the scan has met more values than the same keys take in the
 // index of versions, it finishes the page from that index.
 func (r *Replica) listUnlearned(b *pageBuilder) error {
-	indexed := r.coverage.Load().includes(b.q.First, b.q.Last)
+	indexed := r.coverage.Load().includes(b.q.First, b.q.Last) && !r.lost().Registers.Overlaps(b.q.First, b.q.Last)
 	var switchAfter []byte
 	err := r.scanPage(core.RegisterPrefix(), b, func(key, encoded []byte) error {
 		err := r.addIfUnlearned(b, key, encoded)

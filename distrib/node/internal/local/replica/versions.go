@@ -24,24 +24,24 @@ import (
 //  2. From the first call of IndexVersions on, each write of a head also writes its entry, in the
 //     same atomic batch.
 //  3. IndexVersions corrects the entries of the unindexed tokens page by page. After each page, it
-//     stores the set of the remaining tokens.
-//  4. Tokens become unindexed again before a DeleteRange, in a quarantine, and for a Recheck.
+//     stores the set of the remaining keys. A token is unindexed if any of its keys is.
+//  4. Tokens become unindexed again before a DeleteRange, if their entries are damaged, and for a
+//     Recheck.
 //
 // The invariant is that the entries of an indexed token match its heads after every batch, and
 // therefore after any crash. The entries of other tokens may be wrong, so readers use the heads
-// there. A lost range stays unindexed, because its scan fails. A Rewriter can therefore ignore the
-// index.
+// there. The store refuses the entries of lost records until a Rewriter has corrected them.
 //
 // An entry may also have the ballot of a separate register, in core.Head.Covered. Eventual reads
 // then need not load that register, but Paxos requests always do. The batch that changes the ballot
-// also writes the entry. The loss of a register makes its token unindexed, and IndexVersions cannot
-// pass an entry that depends on it until it is restored.
+// also writes the entry. While a register is lost, the entry keeps its last ballot, and
+// IndexVersions cannot pass it.
 
 var versionPrefix = []byte{byte(core.SpaceVersion)}
 
 // coverage describes which part of the index is usable. It is immutable.
 type coverage struct {
-	unindexed damage.Tokens
+	unindexed damage.Keys
 	// generation rises with each quarantine. A reader must check it after its read, because a
 	// quarantine may have uncovered old entries in between.
 	generation int
@@ -90,7 +90,7 @@ func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
 		return h, false, nil
 	}
 	b, err := r.opts.Store.Get(core.HeadKey(versionPrefix, token, key))
-	if errors.Is(err, core.ErrNotFound) || r.coverage.Load().generation != before.generation {
+	if errors.Is(err, core.ErrNotFound) || errors.Is(err, core.ErrDamaged) || r.coverage.Load().generation != before.generation {
 		return h, false, nil
 	}
 	if err == nil {
@@ -157,8 +157,15 @@ func (r *Replica) withVersions(first, last uint64, scan func(prefix []byte) erro
 
 // scanVersions is like Scan, for heads as readVersions returns them.
 func (r *Replica) scanVersions(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
-	return r.withVersions(first, last, func(prefix []byte) error {
-		lower, upper := core.TokenBounds(prefix, first, last)
+	if r.lost().Records.Overlaps(first, last) { // each retry would otherwise read up to the lost keys
+		return damage.ErrLost
+	}
+	return r.scanVersionsIn(damage.Span{First: first, Last: last}, visit)
+}
+
+func (r *Replica) scanVersionsIn(span damage.Span, visit func(token uint64, key []byte, h core.Head) error) error {
+	return r.withVersions(span.First, span.Last, func(prefix []byte) error {
+		lower, upper := span.Bounds(prefix)
 		return r.scanBetween(prefix, lower, upper, visit)
 	})
 }

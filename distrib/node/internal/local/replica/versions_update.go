@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
@@ -39,11 +38,13 @@ func (r *Replica) LoadVersions(s core.Store) error {
 }
 
 // Unindexed returns the tokens for which reading a version also loads its value.
-func (r *Replica) Unindexed() damage.Tokens {
+func (r *Replica) Unindexed() damage.Tokens { return r.unindexedKeys().Tokens() }
+
+func (r *Replica) unindexedKeys() damage.Keys {
 	if c := r.coverage.Load(); c != nil {
 		return c.unindexed
 	}
-	return damage.Tokens{{Last: math.MaxUint64}}
+	return damage.AllKeys()
 }
 
 // Recheck is like ForgetDigests, but also makes the tokens of those digests unindexed. Both are
@@ -66,15 +67,15 @@ func (r *Replica) Recheck(first, last uint64) {
 func (r *Replica) unindex(first, last uint64) (hasIndex bool) {
 	c := r.coverage.Load()
 	if c != nil {
-		r.coverage.Store(&coverage{c.unindexed.With(ring.Span{First: first, Last: last}), c.generation})
+		r.coverage.Store(&coverage{c.unindexed.With(damage.Span{First: first, Last: last}), c.generation})
 	}
 	return c != nil
 }
 
 // storeUnindexed writes the set of unindexed tokens. It needs no fsync, because writes become
 // durable in order.
-func (r *Replica) storeUnindexed(unindexed damage.Tokens) error {
-	return r.opts.Store.Apply([]core.Op{damage.UnindexedOp(unindexed)}, core.SyncLater)
+func (r *Replica) storeUnindexed(unindexed damage.Keys) error {
+	return r.opts.Store.Apply(damage.UnindexedOps(unindexed), core.SyncLater)
 }
 
 // deleteVersions makes a range unindexed, and deletes its entries. The caller must hold deleteMu.
@@ -82,7 +83,7 @@ func (r *Replica) deleteVersions(first, last uint64) error {
 	if !r.unindex(first, last) {
 		return nil
 	}
-	if err := r.storeUnindexed(r.Unindexed()); err != nil {
+	if err := r.storeUnindexed(r.unindexedKeys()); err != nil {
 		return err
 	}
 	lower, upper := core.TokenBounds(versionPrefix, first, last)
@@ -96,7 +97,7 @@ func (r *Replica) deleteVersions(first, last uint64) error {
 // After each page, it calls pace with the share of the ring that the page has finished, and with
 // the bytes read. pace may block, and its error ends the call.
 func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, bytes int) error) error {
-	x := versionIndexer{Replica: r, skipped: lost}
+	x := versionIndexer{Replica: r, skipped: lost.Keys()}
 	err := r.activateVersions()
 	for err == nil && len(x.remaining()) > 0 {
 		var share float64
@@ -119,10 +120,10 @@ func (r *Replica) activateVersions() error {
 		return nil
 	}
 	// The store may have to create a column family. That must not fail a client's write.
-	if err := r.storeUnindexed(r.Unindexed()); err != nil {
+	if err := r.storeUnindexed(r.unindexedKeys()); err != nil {
 		return err
 	}
-	r.coverage.Store(&coverage{unindexed: r.Unindexed()})
+	r.coverage.Store(&coverage{unindexed: r.unindexedKeys()})
 	r.AwaitWrites()
 	return nil
 }
@@ -130,63 +131,55 @@ func (r *Replica) activateVersions() error {
 // versionIndexer is the state of IndexVersions between its pages.
 type versionIndexer struct {
 	*Replica
-	skipped   damage.Tokens // lost, or with a key that cannot be decoded
-	malformed error         // of the first such key
-	// after is the last key done within the first remaining token, which may hold a whole
-	// partition. It is valid only while the replica's coverage equals the field published.
-	after     []byte
-	published *coverage
+	skipped   damage.Keys // lost, or in the token of a key that cannot be decoded
+	malformed error       // of the first such key
 }
 
-func (x *versionIndexer) remaining() damage.Tokens { return x.Unindexed().Without(x.skipped) }
+func (x *versionIndexer) remaining() damage.Keys { return x.unindexedKeys().Without(x.skipped) }
 
-// indexPage corrects the entries of the next page, and marks its complete tokens as indexed.
+// indexPage corrects the entries of the next page, and marks its keys as indexed.
 func (x *versionIndexer) indexPage() (share float64, read int, err error) {
 	x.deleteMu.Lock()
 	defer x.deleteMu.Unlock()
+	next := *x.coverage.Load()
 	remaining := x.remaining()
 	if len(remaining) == 0 {
 		return 0, 0, nil
 	}
-	next := *x.coverage.Load()
-	q := &core.KeysRequest{First: remaining[0].First, Last: remaining[0].Last}
-	if x.coverage.Load() == x.published {
-		q.After = x.after
-	}
-	wrong, end, read, err := x.findWrongEntries(q)
+	end, read, err := x.correctPage(remaining[0])
 	if decode.IsMalformed(err) && end != nil {
 		token := ring.TokenOf(end).Hi
-		x.skipped = x.skipped.With(ring.Span{First: token, Last: token})
+		x.skipped = x.skipped.With(damage.Span{First: token, Last: token})
 		x.malformed = cmp.Or(x.malformed, err)
-		x.after = nil
 		return 0, read, nil
-	}
-	if err == nil {
-		err = x.correctEntries(wrong)
 	}
 	if err != nil {
 		return 0, 0, err
 	}
-	done := remaining[:1]
-	if end != nil {
-		done = done.Without(damage.Tokens{{First: ring.TokenOf(end).Hi, Last: q.Last}})
-	}
-	next.unindexed = next.unindexed.Without(done)
+	page, _, _ := remaining[0].Split(end)
+	next.unindexed = next.unindexed.Without(damage.Keys{page})
 	if err := x.storeUnindexed(next.unindexed); err != nil {
 		return 0, 0, err
 	}
-	x.after = end
-	x.published = &next
 	x.coverage.Store(&next)
-	return done.Share(), read, nil
+	return page.Tokens().Share(), read, nil
+}
+
+// correctPage corrects the entries of the first page of span, and returns the end of that page.
+func (r *Replica) correctPage(span damage.Span) (end []byte, read int, err error) {
+	wrong, end, read, err := r.findWrongEntries(span)
+	if err != nil {
+		return end, read, err
+	}
+	return end, read, r.correctEntries(wrong, r)
 }
 
 // findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
 // the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
 // If an error concerns one key, end is that key.
-func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []byte, read int, err error) {
+func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte, read int, err error) {
 	wrong := map[string][]byte{} // the entry that each key should have
-	b := &pageBuilder{q: q}
+	b := &pageBuilder{q: span.Request(), page: core.Page{End: span.Through}}
 	maxBytes := min(cmp.Or(r.digests.leafBytes, indexPageBytes), indexPageBytes)
 	if err := r.scanPage(r.opts.Prefix, b, func(key, encoded []byte) error {
 		h, err := r.decodeHead(r.opts.Prefix, encoded)
@@ -234,8 +227,9 @@ func (r *Replica) setCovered(key []byte, h *core.Head) (read int, err error) {
 	return k.register.Value.Size(), err
 }
 
-// correctEntries makes the entries of keys match their current heads.
-func (r *Replica) correctEntries(keys []string) error {
+// correctEntries makes the entries of keys match their current heads. It reads separate registers
+// through registers.
+func (r *Replica) correctEntries(keys []string, registers *Replica) error {
 	correct := func() error {
 		return r.forEachLockedGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {
 			c := newBatch()
@@ -243,7 +237,7 @@ func (r *Replica) correctEntries(keys []string) error {
 				head := r.headKey([]byte(keys[i]))
 				h, err := r.readHead(head)
 				if err == nil {
-					_, err = r.setCovered([]byte(keys[i]), &h)
+					_, err = registers.setCovered([]byte(keys[i]), &h)
 				}
 				if err == nil {
 					err = c.putVersions(head, h, h.Lengths())

@@ -178,12 +178,12 @@ type lostRegisters struct {
 func (lostRegisters) Acknowledge() error { return nil }
 func (lostRegisters) DiskBytes() int64   { return 0 }
 
-func (lostRegisters) Salvage(context.Context) ([]damage.KeyRange, error) {
+func (lostRegisters) Salvage(context.Context, func() error) ([]damage.KeyRange, error) {
 	lower, upper := core.TokenBounds(core.RegisterPrefix(), 0, math.MaxUint64)
 	return []damage.KeyRange{{Lower: lower, Upper: upper}}, nil
 }
 
-// The index describes an overwritten register after a conversion, but not after its loss.
+// The index describes an overwritten register after a conversion, and after its loss and healing.
 func TestIndexOfOverwrittenRegister(t *testing.T) {
 	mem := storetest.NewMem()
 	r := startUnindexed(t, mem, 1)
@@ -208,12 +208,13 @@ func TestIndexOfOverwrittenRegister(t *testing.T) {
 	later.Accepted = later.Promised
 
 	require.NoError(t, guard.Quarantine(t.Context(), func() error { return r.LoadVersions(mem) }))
-	require.ErrorIs(t, r.IndexVersions(nil, func(float64, int) error { return nil }), core.ErrDamaged)
-	_, err = r.Answer(q)
+	requireBallot(ballot(1, 2))
+	_, err = r.Register(key)
 	require.ErrorIs(t, err, core.ErrDamaged)
 
-	rewriter := r.Rewriter(mem, core.SpaceRegister, guard.Lost().Records.Has)
-	require.NoError(t, rewriter.Add([]core.PageEntry{{Key: key, Register: register.AppendState(nil, &later)}}))
+	rewriter := r.Rewriter(mem, core.SpaceRegister, guard.Lost().Records)
+	page := core.Page{Entries: []core.PageEntry{{Key: key, Register: register.AppendState(nil, &later)}}}
+	require.NoError(t, rewriter.Rewrite(damage.AllKeys()[0], []core.Page{page}, false))
 	require.NoError(t, guard.SetLost(damage.Lost{}))
 	requireBallot(later.Accepted)
 }
@@ -245,7 +246,7 @@ func TestQuarantineDuringRead(t *testing.T) {
 	want, err := r.Read(key)
 	require.NoError(t, err)
 	quarantine := func() {
-		ops := []core.Op{{Key: versionKey(r.headKey(key)), Value: old}, damage.UnindexedOp(damage.Tokens{{Last: math.MaxUint64}})}
+		ops := append(damage.UnindexedOps(damage.AllKeys()), core.Op{Key: versionKey(r.headKey(key)), Value: old})
 		require.NoError(t, errors.Join(mem.Apply(ops, core.SyncNow), r.LoadVersions(mem)))
 	}
 

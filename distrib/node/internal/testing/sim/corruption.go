@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
@@ -22,7 +23,7 @@ type corruption struct {
 func (w *world) corrupt(n *node) {
 	a, b := w.rng.Uint64(), w.rng.Uint64()
 	var r damage.KeyRange
-	switch w.rng.IntN(8) {
+	switch w.rng.IntN(12) {
 	case 0, 1:
 		r.Lower, r.Upper = core.TokenBounds(core.DataPrefix(), min(a, b), max(a, b))
 	case 2:
@@ -33,8 +34,26 @@ func (w *world) corrupt(n *node) {
 		r.Lower, _ = core.TokenBounds(core.RegisterPrefix(), a, math.MaxUint64)
 	case 5, 6:
 		r.Lower, r.Upper = core.TokenBounds([]byte{byte(core.SpaceVersion)}, min(a, b), max(a, b))
+	case 7: // the last digests, and sometimes the deadlines
+		r.Lower, _ = core.TokenBounds([]byte{byte(core.SpaceDigest)}, a/2, math.MaxUint64)
+		r.Upper = []byte{byte(core.SpaceDeadline) + byte(b%2)}
+	case 8, 9, 10:
+		r = w.betweenKeys([]core.Space{core.SpaceData, core.SpaceData, core.SpaceRegister, core.SpaceVersion}[a%4])
 	}
 	w.corruptRange(n, r)
+}
+
+// betweenKeys returns the entries from one random key through another. They may share a partition.
+func (w *world) betweenKeys(space core.Space) (r damage.KeyRange) {
+	if len(w.keys) == 0 { // the target of a restore has no clients
+		return r
+	}
+	keys := [][]byte{w.keys[w.rng.IntN(len(w.keys))], w.keys[w.rng.IntN(len(w.keys))]}
+	slices.SortFunc(keys, core.CompareKeys)
+	prefix := []byte{byte(space)}
+	r.Lower = core.HeadKey(prefix, ring.TokenOf(keys[0]).Hi, keys[0])
+	_, r.Upper = damage.Span{Through: keys[1]}.Bounds(prefix)
+	return r
 }
 
 func (w *world) corruptRange(n *node, r damage.KeyRange) {
@@ -122,8 +141,11 @@ func (s store) Verify(context.Context, damage.ScrubPosition, func(damage.ScrubPo
 
 func (s store) Damaged() bool { return s.n.corruption != nil && s.n.corruption.found }
 
-func (s store) Salvage(context.Context) ([]damage.KeyRange, error) {
+func (s store) Salvage(_ context.Context, suspend func() error) ([]damage.KeyRange, error) {
 	c := s.n.corruption
+	if err := suspend(); err != nil || c == nil {
+		return nil, err
+	}
 	if !c.salvaged {
 		var ops []core.Op
 		mustNot(s.n.earlier.Scan(c.Lower, c.Upper, func(key, value []byte) error {
@@ -140,5 +162,6 @@ func (s store) Salvage(context.Context) ([]damage.KeyRange, error) {
 
 func (s store) Acknowledge() error {
 	s.n.corruption = nil
+	s.n.checkStoredDigests() // before later writes replace them
 	return nil
 }

@@ -29,6 +29,10 @@ func (w *world) checkDigests() {
 // checkDisk checks that the node's stored versions and digests match its records.
 func (n *node) checkDisk() {
 	n.checkVersions()
+	n.checkStoredDigests()
+}
+
+func (n *node) checkStoredDigests() {
 	restarted := n.replica()
 	mustNot(restarted.LoadDigests(n.w.digestLeafBytes))
 	if !slices.Equal(ringHashes(n.replica()), ringHashes(restarted)) {

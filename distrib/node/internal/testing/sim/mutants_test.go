@@ -15,21 +15,30 @@ import (
 
 // seedsFor saves running the seeds whose workload rarely or never reaches a mutant.
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
-	mutants.ReserveEachAttempt:    hasOnlyEventualKeys, // a linearizable key would detect it first
-	mutants.StoreExpiredTicket:    func(seed uint64) bool { return seed%4 == 0 },
-	mutants.BackfillVersionsFirst: hasCrashesInRebuilds,
-	mutants.ReadMinorityWrite:     hasMinorityWrites,
-	mutants.JoinStartedBatch:      hasFloods,
-	mutants.WatchOnlyWakeUps:      hasWatchers,
-	mutants.IgnoreDroppedTail:     hasDamagedTails,
-	mutants.ReadUnindexedVersions: hasUpgrade,
-	mutants.SkipPageSync:          hasBackup,
-	mutants.BackUpByTimestamp:     hasBackup,
-	mutants.ReapSkippedKeys:       hasManyNodes,
-	mutants.AgeCopyFromEnd:        hasStaleReaders,
-	mutants.RestartCopyAge:        hasStaleReaders,
-	mutants.ServeExpiredCopy:      hasStaleReaders,
-	mutants.ShareCopyAcrossLevels: hasStaleReaders,
+	mutants.BackfillVersionsFirst:     hasCrashesInRebuilds,
+	mutants.BackUpByTimestamp:         hasBackup,
+	mutants.ReserveEachAttempt:        hasOnlyEventualKeys, // a linearizable key would detect it first
+	mutants.StoreExpiredTicket:        func(seed uint64) bool { return seed%4 == 0 },
+	mutants.ReadMinorityWrite:         hasMinorityWrites,
+	mutants.JoinStartedBatch:          hasFloods,
+	mutants.WatchOnlyWakeUps:          hasWatchers,
+	mutants.IgnoreDroppedTail:         hasDamagedTails,
+	mutants.ReadUnindexedVersions:     hasUpgrade,
+	mutants.TrustSalvagedVersions:     hasCorruption,
+	mutants.KeepVersionsOfLostRecords: hasCorruption,
+	mutants.KeepDigestsOfLostRecords:  hasCorruption,
+	mutants.TrustSalvagedDigests:      hasCorruption,
+	mutants.TrustFirstDamagedKey:      hasPartition,
+	mutants.SkipPageSync:              hasBackup,
+	mutants.ReapSkippedKeys:           hasManyNodes,
+	mutants.AgeCopyFromEnd:            hasStaleReaders,
+	mutants.RestartCopyAge:            hasStaleReaders,
+	mutants.ServeExpiredCopy:          hasStaleReaders,
+	mutants.ShareCopyAcrossLevels:     hasStaleReaders,
+}
+
+func hasCorruption(seed uint64) bool {
+	return slices.Contains(newWorld(Options{Seed: seed}).faultKinds, corrupt)
 }
 
 func hasCrashesInRebuilds(seed uint64) bool {

@@ -127,6 +127,7 @@ func (c *cluster) survey(_ context.Context, nodes []uint64) recovery.Survey {
 			o = recovery.Owner{Records: recovery.Unknown, Registers: recovery.Unknown, Err: fmt.Errorf("%s: %w", nameOf(id), core.ErrUnreachable)}
 		} else if n := c.nodes[id]; n != nil {
 			o.Records, o.Registers = n.state().Holdings()
+			o.Corrupt = new(n.opts.Store.Lost()).Tokens()
 		}
 		y[id] = o
 	}

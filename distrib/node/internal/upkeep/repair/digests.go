@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
 
@@ -15,7 +16,7 @@ const (
 	// defaultDigestLeafBytes is the most data that one stored digest covers. A node with less data
 	// than this keeps no digests.
 	defaultDigestLeafBytes = 16 << 20
-	// digestRetryWait is the pause after a failed update, for example of a range that is lost.
+	// digestRetryWait is the pause after a failed update.
 	digestRetryWait = 10 * tick
 	// A recheck covers the ring in steps of recheckInterval, but in at least minRecheckSteps.
 	recheckInterval = time.Minute
@@ -37,7 +38,8 @@ func (s *Repairer) digestLoop(ctx context.Context) {
 		wait = tick
 		// The versions come first, so that the digests need no values.
 		err := cmp.Or(s.indexVersions(ctx), s.updateDigests(ctx), s.recheckIfDue(ctx))
-		if err != nil && ctx.Err() == nil {
+		onlyLost := errors.Is(err, damage.ErrLost) // a retry reads nothing until the range is healed
+		if err != nil && !onlyLost && ctx.Err() == nil {
 			s.logError("failed to update the versions and digests for repair; will retry", err)
 			wait = digestRetryWait
 		}

@@ -33,7 +33,9 @@ func (*salvagedStore) Verify(context.Context, damage.ScrubPosition, func(damage.
 	return nil
 }
 
-func (s *salvagedStore) Salvage(context.Context) ([]damage.KeyRange, error) { return s.ranges, nil }
+func (s *salvagedStore) Salvage(context.Context, func() error) ([]damage.KeyRange, error) {
+	return s.ranges, nil
+}
 
 func (s *salvagedStore) Acknowledge() error {
 	s.ranges = nil
@@ -52,7 +54,7 @@ func TestQuarantineDropsDigests(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, running.Data.UpdateDigests(unpaced))
-	lower, upper := core.TokenBounds(core.DataPrefix(), 1<<60, 1<<61)
+	lower, upper := core.TokenBounds(core.DataPrefix(), 1<<60+1<<57, 1<<61)
 	require.NoError(t, store.DeleteRange(lower, upper, core.SyncNow))
 	store.ranges = []damage.KeyRange{{Lower: lower, Upper: upper}}
 
@@ -64,6 +66,8 @@ func TestQuarantineDropsDigests(t *testing.T) {
 		_, err := s.Data.RangeHashes(q)
 		require.ErrorIs(t, err, core.ErrDamaged)
 
+		lost := s.opts.Store.Lost().Records
+		require.NoError(t, s.Data.Rewriter(s.opts.Store.Unguarded(), core.SpaceData, lost).Rewrite(lost[0], nil, false))
 		require.NoError(t, errors.Join(s.opts.Store.SetLost(damage.Lost{}), s.Data.UpdateDigests(unpaced)))
 		want, err := replica.New(replica.Options{Store: s.opts.Store, Prefix: core.DataPrefix()}).RangeHashes(q)
 		require.NoError(t, err)

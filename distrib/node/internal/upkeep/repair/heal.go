@@ -5,18 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Overview of healing
 //
 //  1. A read, a compaction, the scrub or the startup finds corruption.
-//  2. The node quarantines the damaged files, and durably records the affected token ranges. Its
+//  2. The node quarantines the damaged files, and durably records the affected key ranges. Its
 //     replica refuses all reads, writes and Paxos requests in them. See package damage.
 //  3. It starts a new topology epoch, and waits until the other nodes have finished the operations
 //     of earlier ones. Every write that relies on the lost state has then reached its other
@@ -133,16 +134,40 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 func (s *Repairer) quarantine(ctx context.Context) error {
 	s.opts.Logger.Error("found corruption in the store; quarantining the damaged files and restoring their ranges from other replicas")
 	s.healer.corruptions.Add(1)
+	return s.refuse(ctx, nil)
+}
+
+// refuse makes the replica refuse the damaged keys, and those in distrust.
+func (s *Repairer) refuse(ctx context.Context, distrust damage.Keys) error {
 	s.healer.epoch = 0
 	g := s.opts.Store
-	s.opts.Data.ForgetDigests(0, math.MaxUint64) // so that they do not answer for a suspended store
-	return g.Quarantine(ctx, func() error {
-		s.opts.Data.ForgetDigests(0, math.MaxUint64) // those computed since the call above
-		if err := s.opts.Data.LoadVersions(g.Unguarded()); err != nil || !g.Lost().Hints {
+	reload := func() error {
+		if !mutants.Enabled(mutants.KeepDigestsOfLostRecords) {
+			s.opts.Data.ForgetLostDigests()
+		}
+		lost := g.Lost()
+		if err := s.opts.Data.LoadVersions(g.Unguarded()); err != nil || !lost.Hints {
 			return err
 		}
-		return s.opts.Hints.Reload(g.Unguarded())
-	})
+		lost.Uncounted = true
+		return g.SetLost(lost)
+	}
+	return g.Quarantine(ctx, reload, distrust...)
+}
+
+// countHints makes the hints usable again after a quarantine. It reads all of them, so it must not
+// keep the rest of the store suspended.
+func (s *Repairer) countHints() error {
+	g := s.opts.Store
+	lost := g.Lost()
+	if !lost.Uncounted {
+		return nil
+	}
+	if err := s.opts.Hints.Reload(g.Unguarded()); err != nil {
+		return err
+	}
+	lost.Uncounted = false
+	return g.SetLost(lost)
 }
 
 // errNotFenced means that step 3 has not finished.

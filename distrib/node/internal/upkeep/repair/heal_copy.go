@@ -12,14 +12,15 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
-	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
-	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
 // The limits on one page of a healed range: the number of keys, and the bytes of keys and values.
 const healPageKeys, healPageBytes = 2048, 1 << 20
+
+// firstHealPageKeys is smaller, because a request cannot say where a span ends within a partition.
+const firstHealPageKeys = 32
 
 var errTooFewReplicas = errors.New("too few healthy replicas to restore a corrupt range")
 
@@ -29,6 +30,9 @@ func (s *Repairer) healRanges(ctx context.Context, acceptLoss bool) (failed erro
 	g := s.opts.Store
 	if g.Suspended() {
 		return errors.New("the store is closed, because its corrupt files could not be quarantined: see the log")
+	}
+	if err := s.countHints(); err != nil {
+		return err
 	}
 	fenced, err := s.fenceLostState(ctx)
 	if err != nil {
@@ -50,11 +54,11 @@ func (s *Repairer) healRanges(ctx context.Context, acceptLoss bool) (failed erro
 // rangeHealer of each task.
 func (s *Repairer) healSpace(ctx context.Context, r rangeHealer) (failed error) {
 	lost := s.opts.Store.Lost()
-	tokens := *lost.In(r.space)
-	r.meter = s.opts.Meters.Start("heal", tokens.Share())
+	keys := *lost.In(r.space)
+	r.meter = s.opts.Meters.Start("heal", keys.Tokens().Share())
 	defer r.meter.Stop()
 	for _, task := range s.repairTasks(true) {
-		if r.spans = tokens.Within(task.tokens); len(r.spans) > 0 && ctx.Err() == nil {
+		if r.spans = keys.Within(damage.Span{First: task.tokens.First, Last: task.tokens.Last}); len(r.spans) > 0 && ctx.Err() == nil {
 			failed = cmp.Or(failed, r.run(ctx))
 		}
 	}
@@ -69,7 +73,7 @@ func (s *Repairer) giveUpHintsAndMarkers() (err error) {
 		return nil
 	}
 	if lost.Hints {
-		err = s.opts.Dirty.MarkAll()
+		err = s.opts.Dirty.MarkRange(lost.Unhinted()...)
 	}
 	if err == nil && lost.Markers {
 		err = g.Unguarded().DeleteRange([]byte{byte(core.SpaceDead)}, []byte{byte(core.SpaceDead) + 1}, core.SyncLater)
@@ -77,15 +81,14 @@ func (s *Repairer) giveUpHintsAndMarkers() (err error) {
 	if err != nil {
 		return err
 	}
-	lost.Hints, lost.Markers = false, false
-	return g.SetLost(lost)
+	return g.SetLost(damage.Lost{Records: lost.Records, Registers: lost.Registers})
 }
 
 // rangeHealer replaces the lost records or registers in a part of one ring segment.
 type rangeHealer struct {
 	*Repairer
 	space      core.Space
-	spans      damage.Tokens
+	spans      damage.Keys
 	fenced     []uint64
 	acceptLoss bool
 	// raiseVersions puts all later fencing versions above those that the lost state may have had.
@@ -101,25 +104,23 @@ type rangeHealer struct {
 func (r rangeHealer) run(ctx context.Context) error {
 	v, release := r.opts.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
-	g, bounds := r.opts.Store, ring.Span{First: r.spans[0].First, Last: r.spans[len(r.spans)-1].Last}
+	g := r.opts.Store
+	bounds := ring.Span{First: r.spans[0].First, Last: r.spans[len(r.spans)-1].Last}
 	lost := g.Lost()
-	if r.space == core.SpaceData && slices.ContainsFunc(r.spans, func(s ring.Span) bool { return len(lost.Registers.Within(s)) > 0 }) {
+	if r.space == core.SpaceData && slices.ContainsFunc(r.spans, func(s damage.Span) bool { return len(lost.Registers.Within(s)) > 0 }) {
 		return errors.New("a corrupt range of records waits for its registers")
 	}
 	if err := r.chooseSources(v, bounds); err != nil {
 		return err
 	}
-	r.to = r.opts.Data.Rewriter(g.Unguarded(), r.space, lost.Records.Has)
+	r.to = r.opts.Data.Rewriter(g.Unguarded(), r.space, lost.Records)
 	for _, span := range r.spans {
 		if err := r.copySpan(ctx, span); err != nil {
 			return err
 		}
-		if err := r.to.Finish(span.First, span.Last); err != nil {
-			return err
-		}
 	}
 	if r.need > 0 {
-		if err := r.opts.Dirty.MarkRecent(bounds); err != nil {
+		if err := r.opts.Dirty.MarkRecent(r.spans.Tokens()...); err != nil {
 			return err
 		}
 	}
@@ -149,38 +150,30 @@ func (r *rangeHealer) chooseSources(v *ring.View, bounds ring.Span) error {
 	return nil
 }
 
-// copySpan replaces the entries of a token range, page by page.
-func (r *rangeHealer) copySpan(ctx context.Context, span ring.Span) error {
-	q := core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListRecords, Source: core.FromComplete, Limit: healPageKeys, Bytes: healPageBytes}
+// copySpan replaces the entries of span, page by page.
+func (r *rangeHealer) copySpan(ctx context.Context, span damage.Span) error {
+	q := core.KeysRequest{Last: span.Last, Content: core.ListRecords, Source: core.FromComplete, Limit: firstHealPageKeys, Bytes: healPageBytes}
 	if r.space == core.SpaceRegister {
 		q.Content = core.ListRegisters
 	}
-	for more := true; more; {
+	for more := true; more; q.Limit = min(4*q.Limit, healPageKeys) {
+		q.First, q.After = span.First, span.After
 		pages, keep, err := r.fetchPages(ctx, q)
 		if err != nil {
 			return err
 		}
-		end := q.Align(pages)
-		if keep {
-			r.lossy, err = true, r.to.Keep(&q, end)
-		} else {
-			err = r.to.Discard(&q, end)
-		}
 		bytes := 0
 		for _, p := range pages {
 			bytes = max(bytes, core.PageBytes(p.Entries))
-			if err == nil {
-				err = r.to.Add(p.Entries)
-			}
 		}
-		if err = cmp.Or(err, r.opts.Copies.Throttle(ctx, bytes)); err != nil {
+		all := append(pages, core.Page{End: span.Through}) // makes Align remove the keys after span
+		var done damage.Span
+		done, span, more = span.Split(q.Align(all))
+		r.lossy = r.lossy || keep
+		if err := cmp.Or(r.to.Rewrite(done, all[:len(pages)], keep), r.opts.Copies.Throttle(ctx, bytes)); err != nil {
 			return err
 		}
-		done := ring.Span{First: q.First, Last: q.Last}
-		if more = q.Advance(end); more {
-			done.Last = q.First
-		}
-		r.meter.Add(done.Share(), int64(bytes))
+		r.meter.Add(done.Tokens().Share(), int64(bytes))
 	}
 	return nil
 }
@@ -235,24 +228,4 @@ func (s *Repairer) SalvageKeys(r *core.KeysRequest) (page core.Page, err error) 
 		return err
 	})
 	return page, err
-}
-
-// rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
-// damaged. It skips the tokens that this node has lost, because healing restores those. After a
-// crash, it treats a damaged peer like one that is down.
-func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) error {
-	for _, span := range (damage.Tokens{{First: first, Last: last}}).Without(s.opts.Store.Lost().Records) {
-		for nodes := slices.Clone(nodes); ; {
-			_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
-			if err == nil {
-				break
-			}
-			failed, ok := errors.AsType[*antientropy.NodeError](err)
-			if !ok || !errors.Is(err, core.ErrDamaged) || failed.Node == s.opts.Self.ID || mode != recovery.RebuildFromLive || len(nodes) < 3 {
-				return err
-			}
-			nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == failed.Node })
-		}
-	}
-	return nil
 }

@@ -11,14 +11,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 )
 
 // TestAcceptedLossKeepsReadableData damages n1 and n2. Only n2 can still read some writes that n3
 // has missed. It heals from the other two as soon as n1 has accepted the loss.
 func TestAcceptedLossKeepsReadableData(t *testing.T) {
-	c, all := newCluster(t, 3), damage.Tokens{wholeRing}
+	c := newCluster(t, 3)
+	all := damage.AllKeys()
 	first, second, dot := c.start(1), c.start(2), vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}
 	c.start(3)
 	write := func(key []byte, bytes int) {
@@ -75,5 +78,26 @@ func TestAcceptedLossKeepsReadableData(t *testing.T) {
 		s, err := second.Data.Register([]byte(name))
 		require.NoError(t, err)
 		require.Equal(t, registerAt(2).Accepted, s.Accepted, name)
+	}
+}
+
+// n1 has dropped a tail and needs n2, whose corrupt range needs n1. Only that range must wait.
+func TestDroppedTailBesideCorruptRange(t *testing.T) {
+	corrupt := damage.Keys{{First: 1 << 60, Last: 1<<60 + 1<<40}}
+	for _, lost := range []damage.Lost{{Records: corrupt, Registers: corrupt}, {Registers: corrupt}} {
+		c := newCluster(t, 3)
+		require.NoError(t, c.start(2).opts.Store.SetLost(lost))
+		store := &salvagedStore{Mem: storetest.NewMem()}
+		require.NoError(t, recovery.MarkStarted(store, recovery.Identity{}, recovery.RebuildNone, core.SyncNow))
+		require.NoError(t, recovery.MarkDroppedTail(store))
+		n := c.startOn(1, store)
+		n.opts.Self.Incarnation = 2
+		require.NoError(t, errors.Join(n.Recovery.SetRebuild(recovery.RebuildFromAll), n.Recovery.Rejoin(c.topology.Epoch), n.MarkOwnedDirty()))
+		n.tryRebuild(t.Context(), recovery.RebuildFromAll)
+		if n.tryRestoreRegisters(t.Context()) != nil {
+			require.NoError(t, n.tryRestoreRegisters(t.Context()))
+		}
+		require.True(t, n.state().Complete())
+		require.Equal(t, damage.Lost{Records: corrupt, Registers: corrupt}, n.opts.Store.Lost())
 	}
 }

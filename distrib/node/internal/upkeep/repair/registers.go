@@ -169,7 +169,7 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 					if o, ok := y[id]; !ok || o.Err != nil || failed || id == s.opts.Self.ID {
 						continue
 					}
-					n, err := copier.Copy(ctx, id, core.KeysRequest{First: span.First, Last: span.Last})
+					n, err := s.copyRegistersAroundDamage(ctx, &copier, id, g.Nodes, span)
 					if err != nil {
 						failures.Store(id, err)
 					}

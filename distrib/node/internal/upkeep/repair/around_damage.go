@@ -1,0 +1,86 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
+)
+
+// rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
+// damaged. It skips the tokens that this node has lost entirely, because healing restores those.
+// After a crash, it treats a damaged peer like one that is down.
+func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) error {
+	bounds := ring.Span{First: first, Last: last}
+	if err := s.shareLoss(ctx, nodes, bounds); err != nil {
+		return err
+	}
+	for _, span := range s.opts.Store.Lost().Records.Outside(bounds) {
+		for nodes := slices.Clone(nodes); ; {
+			_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
+			if err == nil {
+				break
+			}
+			failed, ok := errors.AsType[*antientropy.NodeError](err)
+			if !ok || !errors.Is(err, core.ErrDamaged) || failed.Node == s.opts.Self.ID || mode != recovery.RebuildFromLive || len(nodes) < 3 {
+				return err
+			}
+			nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == failed.Node })
+		}
+	}
+	return nil
+}
+
+// shareLoss ends a deadlock in a range that the rebuild after a dropped tail has failed to copy.
+// The rebuild needs every owner, but a corrupt owner may need this node to heal. The tail and the
+// corrupt block may have held the only copies of a write, so only an operator can release those
+// keys. The node therefore records them as lost too, and the rebuild finishes without them.
+func (s *Repairer) shareLoss(ctx context.Context, owners []uint64, bounds ring.Span) error {
+	if s.state().Holding() != recovery.Unverified {
+		return nil
+	}
+	var blocked damage.Tokens
+	y := s.opts.Survey(ctx, owners)
+	for _, id := range owners {
+		sources := slices.DeleteFunc(slices.Clone(owners), func(other uint64) bool { return other == id })
+		switch o := y[id]; {
+		case o.Err != nil:
+			return o.Err
+		case id == s.opts.Self.ID, intersectsMajorities(sources, len(owners), y):
+		case !slices.Contains(o.Corrupt, wholeRing): // otherwise its quarantine has not bounded the damage
+			blocked = blocked.With(o.Corrupt.Within(bounds)...)
+		}
+	}
+	if len(blocked.Keys().Without(s.opts.Store.Lost().Records)) == 0 {
+		return nil
+	}
+	if err := s.sched.Wait(ctx, s.healer.idle, sched.Forever); err != nil {
+		return err
+	}
+	defer sched.Notify(s.healer.idle)
+	s.opts.Logger.Warn("rebuilding without the ranges that are corrupt on another replica", "ranges", len(blocked))
+	return s.refuse(ctx, blocked.Keys())
+}
+
+// copyRegistersAroundDamage is like rebuildAroundDamage, for the registers that one of owners has.
+func (s *Repairer) copyRegistersAroundDamage(
+	ctx context.Context, copier *antientropy.RegisterCopier, from uint64, owners []uint64, bounds ring.Span,
+) (bytes int, _ error) {
+	for _, span := range s.opts.Store.Lost().Registers.Outside(bounds) {
+		n, err := copier.Copy(ctx, from, core.KeysRequest{First: span.First, Last: span.Last})
+		bytes += n
+		if errors.Is(err, core.ErrDamaged) {
+			err = errors.Join(err, s.shareLoss(ctx, owners, span))
+		}
+		if err != nil {
+			return bytes, err
+		}
+	}
+	return bytes, nil
+}
