@@ -27,7 +27,7 @@ type ScrubPosition struct {
 type Salvager interface {
 	// Verify reads the store from a position up to the first corruption, which Damaged then
 	// reports. It passes each position on the way to progress. It may run concurrently with
-	// Salvage, and then fails.
+	// Salvage, and may then fail.
 	Verify(ctx context.Context, from ScrubPosition, progress func(ScrubPosition)) error
 	// Damaged reports whether the caller must call Salvage and then Acknowledge.
 	Damaged() bool
