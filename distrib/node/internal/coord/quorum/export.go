@@ -28,7 +28,7 @@ import (
 //  1. All owners list the versions of their keys, without values. The coordinator merges them.
 //  2. It selects the live keys whose fingerprint the caller lacks, and the keys that have an
 //     unlearned linearizable write.
-//  3. It loads their values from the first owner, and from another only if that one has a version
+//  3. It loads their values from one owner, and from another only if that one has a version
 //     that is still missing. The page ends where such a reply has ended.
 //  4. It reads the registers with unlearned writes, as any scan does.
 //

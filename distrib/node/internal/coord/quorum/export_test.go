@@ -163,6 +163,20 @@ func TestExportLoadsEachChangedValueOnce(t *testing.T) {
 	})
 }
 
+func TestExportSpreadsLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 30
+		c := newClusterOf(t, 1, 3)
+		for i := range keys {
+			c.storeOn(fmt.Sprint(i), distrib.Value{Data: make([]byte, maxScanReplyBytes)}, 1, 2, 3)
+		}
+		require.Len(t, c.exportPages(version.V14, nil), keys)
+		for id, node := range c.nodes {
+			require.LessOrEqual(t, node.Data.ValuesLoaded(), int64(keys/2), "node %d", id)
+		}
+	})
+}
+
 // These changes are on one replica and have old timestamps, or are in no record at all.
 func TestExportFindsHiddenChanges(t *testing.T) {
 	for _, clusterVersion := range []uint32{version.First, version.V14} {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -34,7 +36,10 @@ type changedPage struct {
 func (x *exporter) loadValues(ctx context.Context, nodes []uint64, listings []core.Page, q *core.KeysRequest) (core.Page, error) {
 	p := x.findChanges(listings, q)
 	causes := ""
-	for i, node := range nodes {
+	first := int((q.First + xxh3.Hash(q.After)) % uint64(len(nodes))) // spreads the pages over the owners
+	for turn := range nodes {
+		i := (first + turn) % len(nodes)
+		node := nodes[i]
 		request := p.requestFor(listings[i], q)
 		if request == nil {
 			continue
