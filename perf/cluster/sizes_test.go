@@ -37,7 +37,7 @@ func TestEverySizeIsValidated(t *testing.T) {
 }
 
 func TestReuseNeedsDirOrRounds(t *testing.T) {
-	c := Command{Config: MissionConfig()}
+	c := ScenarioDefaults(mission)
 	c.Config.Reuse = true
 	_, err := c.configs()
 	require.ErrorContains(t, err, "--reuse needs --dir")
