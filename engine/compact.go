@@ -156,7 +156,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		defer f.consultMemtables(env)()
 	}
 	db.recordLineage(env, lineage{}, plan.Inputs)
-	env.PrepopulateCache = db.cachePrepopulator(plan.Inputs)
+	env.PrepopulateCache = f.cachePrepopulator(j.version, plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) {
 		wrote(n)
@@ -266,7 +266,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
 		Cache:            db.cache,
-		PrepopulateCache: db.cachePrepopulator(nil),
+		PrepopulateCache: f.cachePrepopulator(version, nil),
 		Snapshots:        db.snapshotSeqs(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,

@@ -243,7 +243,8 @@ type Options struct {
 	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
 	// database is busy and has served no Get recently. By default, flushes and compactions
 	// always offer their output to the cache. The option saves CPU under a write-only load, but the
-	// first reads after such a load go to disk.
+	// first reads after such a load go to disk. The option also keeps a column family cached across
+	// flushes and compactions, if it takes under half of the database and a quarter of its memory.
 	AdaptiveCachePrepopulation bool
 	// MaxStall is the longest that a write waits for flushes and compactions to catch up, for
 	// example while the disk hangs. The write then fails with ErrStalled. The default is

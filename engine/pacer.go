@@ -88,8 +88,11 @@ func (db *DB) verifyShare() float64 {
 // call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
 // With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
-// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush.
-func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
+// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush. Otherwise the
+// blocks of a small family may evict others.
+func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
+	db := f.db
+	isSmall := db.opts.AdaptiveCachePrepopulation && db.isSmallFamily(version)
 	var replaced []*manifest.Table
 	for _, in := range inputs {
 		replaced = append(replaced, in.Tables...)
@@ -103,6 +106,10 @@ func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phy
 			if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.recentGets.Load() {
 				return
 			}
+			if isSmall {
+				block.InsertFrequent(db.cache, k, phys)
+				return
+			}
 		}
 		if block.Prepopulate(db.cache, k, phys, raw) || hits.Load() != hitsAtStart {
 			return
@@ -111,6 +118,13 @@ func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phy
 			db.cache.EvictFile(replaced[next].Num)
 		}
 	}
+}
+
+// isSmallFamily reports whether a column family takes under half of the database and a quarter of
+// its memory. Such a family is typically an index, of which each block serves many keys.
+func (db *DB) isSmallFamily(version *manifest.Version) bool {
+	memory := db.pool.budget / max(1, db.pool.databases.Load())
+	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, memory/4)
 }
 
 // pacer holds one flush or compaction to a duty cycle by pausing it.

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -113,6 +114,47 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			require.Equal(t, cached, blockReads("a") == 0, load)
 		})
 	}
+}
+
+// A small family stays cached across flushes and compactions, while a large one fills the cache.
+func TestSmallFamilyStaysCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 20_000
+		key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
+		db, err := Open("db", &Options{FS: vfs.NewMem(), Sync: SyncNone, AdaptiveCachePrepopulation: true, tuning: tuning{cacheBytes: 4 << 20}})
+		require.NoError(t, err)
+		defer db.Close()
+		index, err := db.CreateFamily("index", nil)
+		require.NoError(t, err)
+		random := rand.NewChaCha8([32]byte{})
+		fill := func(put func(key, value []byte, o *WriteOptions) error, valueBytes int) {
+			value := make([]byte, valueBytes)
+			for i := range keys {
+				_, _ = random.Read(value[:valueBytes/2])
+				require.NoError(t, put(key(i), value, nil))
+			}
+			for range 2 { // until the database counts as idle
+				time.Sleep(sampleInterval)
+				db.sampleLoad()
+			}
+			require.NoError(t, db.Flush())
+		}
+		blockReads := func(get func(key []byte) ([]byte, error), round int) int64 {
+			before := db.Metrics().Reads.BlockReads
+			for i := 5 * round; i < keys; i += 25 { // no two rounds share a block of large values
+				_, err := get(key(i))
+				require.NoError(t, err)
+			}
+			return db.Metrics().Reads.BlockReads - before
+		}
+		fill(db.Put, 1000)
+		for round := range 5 { // enough for a compaction
+			fill(index.Put, 40)
+			synctest.Wait()
+			require.Greater(t, blockReads(db.Get, round), int64(400))
+			require.Less(t, blockReads(index.Get, round), int64(10), "only indexes and filters")
+		}
+	})
 }
 
 // TestWarmUpIsPaced reads distant keys into an empty cache. Each disk read takes a millisecond.

@@ -175,8 +175,6 @@ func TestDiskReadsPerOperation(t *testing.T) {
 	for i := range keys {
 		r.overwrite(numberedKey(i))
 	}
-	require.NoError(t, r.store.compact(t.Context()))
-	t.Logf("the versions take %d bytes per key", r.db().Metrics().Families[1].TableBytes/int64(keys))
 	rng := rand.New(rand.NewPCG(1, 1))
 	run := func(operations int) (readsOfAllReplicas float64) {
 		before := r.db().Metrics().Reads.BlockReads
@@ -192,8 +190,12 @@ func TestDiskReadsPerOperation(t *testing.T) {
 		}
 		return 3 * float64(r.db().Metrics().Reads.BlockReads-before) / float64(operations)
 	}
-	run(keys / 4) // warms the cache
-	reads := run(keys / 2)
-	t.Logf("%.2f disk reads per operation", reads)
-	require.LessOrEqual(t, reads, 0.8)
+	afterLoad := run(keys / 12)
+	require.NoError(t, r.store.compact(t.Context()))
+	t.Logf("the versions take %d bytes per key", r.db().Metrics().Families[1].TableBytes/int64(keys))
+	afterCompaction := run(keys / 12)
+	run(keys / 6)
+	warm := run(keys / 2)
+	t.Logf("disk reads per operation: %.2f after the load, %.2f after a compaction, %.2f with a warm cache", afterLoad, afterCompaction, warm)
+	require.LessOrEqual(t, max(afterLoad, afterCompaction, warm), 0.8)
 }

@@ -98,6 +98,8 @@ const (
 	// High is for the index and filter blocks that a table reader pins. They are evicted only if no
 	// other block can be.
 	High
+	// Frequent is for blocks that are expected to be read repeatedly. They skip the small queue.
+	Frequent
 )
 
 // MaxCompressedBytes is the size limit of a block in the compressed tier.

@@ -111,7 +111,7 @@ func (s *compressedShard) insert(k Key, b []byte, p Priority, spare **segment) b
 		return true
 	}
 	q := smallQueue
-	if p != Low && s.ghosts.has(k.hash(), s.entries) {
+	if p == Frequent || (p != Low && s.ghosts.has(k.hash(), s.entries)) {
 		q = mainQueue
 	}
 	if !s.fits(q, len(b)) {

@@ -132,6 +132,19 @@ func Prepopulate(c *cache.Cache, k cache.Key, phys, raw []byte) bool {
 	return c.PrepopulateCompressed(k, phys[:payload+1], raw)
 }
 
+// InsertFrequent is like Prepopulate, but evicts other blocks if c is full. See cache.Frequent.
+func InsertFrequent(c *cache.Cache, k cache.Key, phys []byte) {
+	payload := len(phys) - TrailerLen
+	if Compression(phys[payload]) != None {
+		c.InsertCompressed(k, phys[:payload+1], cache.Frequent)
+		return
+	}
+	h := c.Alloc(payload)
+	copy(h.Bytes(), phys)
+	c.Insert(k, h, cache.Frequent)
+	h.Release()
+}
+
 func (s *Source) key(h Handle) cache.Key { return cache.Key{File: s.FileNum, Offset: h.Offset} }
 
 // decompress decompresses the block at h into a buffer from alloc, and caches the result unless
