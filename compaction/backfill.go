@@ -34,7 +34,7 @@ func (p *Plan) keysOf(in Input) keyRange {
 	return p.backfill.keys.union(rangeOfAll(in.Tables))
 }
 
-// firstPieceDivisor is the ratio of a backfill to the first table that follows it.
+// firstPieceDivisor divides a backfill's size to give that of the first table after its keys.
 const firstPieceDivisor = 16
 
 // minLeadingBytes keeps the few keys between two consecutive backfills from becoming a table.

@@ -18,7 +18,8 @@ func PlanReplacement(v *manifest.Version, num uint64) *Plan {
 }
 
 // CompleteReplacement makes edit remove the damaged table of plan, without reading it. edit may add
-// one table with some of its entries, which takes its level. All other values become garbage.
+// one table with some of the damaged table's entries, which goes to the same level. The blob values
+// of all other entries become garbage.
 func CompleteReplacement(env *Env, plan *Plan, edit *manifest.Edit) error {
 	t := plan.Inputs[0].Tables[0]
 	refs, err := blobRefsOfDamaged(env, t)

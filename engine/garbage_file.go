@@ -43,7 +43,7 @@ func (h *holePuncher) loadGarbageMap() {
 	}
 	for _, v := range versions {
 		for num, b := range v.Blobs {
-			if b.GarbageCount == 0 { // the tables that refer to it may be far larger than the file
+			if b.GarbageCount == 0 { // it has no dead records, so no table needs a scan
 				delete(h.unknown, num)
 			}
 		}

@@ -231,8 +231,8 @@ type Options struct {
 	// MiB/s, and a negative number removes the limit. Check is never limited.
 	VerifyRate int64
 	// RepairGrace is the time that the application has to call RepairFiles for a damaged table. The
-	// column family's compactions wait meanwhile, unless that delays writes. They then move the
-	// table down, which rewrites the data below it. The default is 0.
+	// column family's compactions wait meanwhile, unless that delays writes. After that time, they
+	// move the table down, which rewrites the data below it. The default is 0.
 	RepairGrace time.Duration
 	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced

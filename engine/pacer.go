@@ -88,8 +88,8 @@ func (db *DB) verifyShare() float64 {
 // call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
 // With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
-// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush. Otherwise the
-// blocks of a small family may evict others.
+// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush. At other times,
+// that option lets the blocks of a small family evict others.
 func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
 	db := f.db
 	isSmall := db.opts.AdaptiveCachePrepopulation && db.isSmallFamily(version)

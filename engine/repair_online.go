@@ -213,7 +213,7 @@ func (r *onlineRepairer) writeCopy(c *tableCopy, s *sstable.Salvaged, version *m
 	if uint64(info.Size()) != t.Size {
 		return wrongFileSize(t.name(), info.Size(), int64(t.Size))
 	}
-	if open, err := r.db.tables.acquire(c.old); err == nil { // it may have read them before the damage
+	if open, err := r.db.tables.acquire(c.old); err == nil { // it may have loaded the range tombstones before the damage
 		defer open.release()
 		s.RangeDels, s.RangeDelsLost = open.RangeDels(), false
 	}

@@ -29,7 +29,7 @@ import (
 // Verify returns nil if it finds no damage. Otherwise it returns one error for each damaged file,
 // combined with errors.Join; they match ErrCorruption unless the whole disk seems to fail.
 // Damaged files are also reported through Events.Corruption and Metrics. If the manifest or the WAL
-// is damaged, Close rewrites it from memory.
+// is damaged, Close or RepairFiles rewrites it from memory.
 //
 // Verify returns ctx.Err() if ctx is done, and ErrClosed if the database is closed. It syncs the
 // WAL.

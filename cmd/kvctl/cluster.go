@@ -325,7 +325,7 @@ func (a *app) repairCommand() *cobra.Command {
 				return err
 			}
 			err := a.forEachNode(ctx, "repair", repair)
-			// Before its turn, a node may have delegated dirty ranges to a node that had finished.
+			// A second round covers the ranges that were delegated to a node after its turn.
 			if err == nil && report.err() == nil && !request.All {
 				err = a.forEachNode(ctx, "repair", repair)
 			}

@@ -120,8 +120,8 @@ type Config struct {
 	HintBytes int64
 	// HintRate limits hinted handoff, in bytes per second. The default is 64 MiB.
 	HintRate int64
-	// ScrubInterval is the time between two checks of all of the node's files for corruption. The
-	// first check begins soon after the start. The default is 24 hours.
+	// ScrubInterval is the time between two checks of all of the node's files for corruption. A
+	// restart neither starts a check nor resets its progress. The default is 24 hours.
 	ScrubInterval time.Duration
 	// ScrubRate limits the reads of that check, in bytes per second. The default is 32 MiB.
 	ScrubRate int64

@@ -190,7 +190,7 @@ func findProgram(name, try string) (string, error) {
 	return path, nil
 }
 
-// kvctl runs a command of that program against the nodes.
+// kvctl runs the kvctl binary against the nodes. The error includes its stderr.
 func (s *servers) kvctl(ctx context.Context, args ...string) error {
 	path, err := findProgram("kvctl", "make build")
 	if err != nil {

@@ -29,11 +29,11 @@ import (
 const upkeep = "upkeep"
 
 const (
-	// One of this many keys is linearizable.
+	// One in this many keys is linearizable.
 	linearizableEvery = 10
-	// The load uses one of this many keys. They fit in the cache, and are spread over the ring.
+	// The load uses one in this many keys. They fit in the cache, and are spread over the ring.
 	loadedEvery = 1000
-	// The keys of Config.Partition.
+	// Config.Partition puts the keys into this namespace and partition.
 	partitionNamespace, partitionPrefix = "bench", "bench/"
 	// slowScrub sets the lowest rate that a node accepts.
 	slowScrub = "CAMBIUM_SCRUB_RATE=64KiB"

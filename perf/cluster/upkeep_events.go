@@ -43,7 +43,7 @@ var upkeepEvents = []upkeepEvent{
 
 const (
 	missedWrites = 30
-	// One of this many keys changes between two backups.
+	// One in this many keys changes between two backups.
 	changedEvery = 100
 	// scrubDelay exceeds the time after which a node that has started begins a scrub that is due.
 	scrubDelay = 3 * time.Second

@@ -45,7 +45,7 @@ type Job struct {
 	Namespace         string `json:"namespace,omitempty"`
 }
 
-// indexOf returns the index of a key, or false if the key is not one of the job.
+// indexOf returns the index of a key, or false if the key does not belong to the job.
 func (j *Job) indexOf(key []byte) (int64, bool) {
 	digits, ok := bytes.CutPrefix(key, []byte(j.Prefix))
 	index, err := strconv.ParseUint(string(digits), 10, 63)

@@ -66,7 +66,7 @@ func (d *differ) setKnown(ctx context.Context, q *api.ExportRequest) error {
 
 // addPage writes the changed records of a page, and removes the keys that it has passed over.
 func (d *differ) addPage(ctx context.Context, page *api.ExportResponse) error {
-	// Values end a page early, and the nodes then list the rest of the window again.
+	// A page with many values ends early. A smaller window then avoids listing the same keys again.
 	d.window = min(max(2*len(page.Records), minKnownKeys), maxKnownKeys)
 	for _, r := range page.Records {
 		if err := d.add(ctx, r); err != nil {

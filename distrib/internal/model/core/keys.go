@@ -98,9 +98,9 @@ func endOfKey(prefix []byte, token uint64, key []byte) []byte {
 	return b
 }
 
-// KeysAround places an arbitrary bound of Store keys within its partition. All entries of the keys
-// through below precede bound, and all entries of the keys after above follow it. A result is nil
-// if bound lies in no partition of space, or too close to the partition's end.
+// KeysAround returns two keys of a partition that enclose bound, an arbitrary Store key. The
+// entries of every key <= below precede bound. The entries of every key > above follow it. A result
+// is nil if bound lies in no partition of space, or too close to the partition's end.
 func KeysAround(space Space, bound []byte) (below, above []byte) {
 	if len(bound) <= spaceBytes+keyHeader || bound[0] != byte(space) || binary.BigEndian.Uint16(bound[spaceBytes+8:]) != 0 {
 		return nil, nil

@@ -48,7 +48,7 @@ func (s Span) Bounds(prefix []byte) (lower, upper []byte) {
 	return s.Request().Bounds(prefix, s.Through)
 }
 
-// Split cuts s after the key end, which is a core.Page.End. more reports whether there is a rest.
+// Split cuts s after the key end, which is a core.Page.End. If that leaves no keys, more is false.
 func (s Span) Split(end []byte) (page, rest Span, more bool) {
 	if end == nil || afterKey(end).compare(s.end()) >= 0 {
 		return s, Span{}, false

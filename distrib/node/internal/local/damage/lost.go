@@ -16,7 +16,8 @@ import (
 // be missing, may have an older value, or may exist although it was deleted. A Lost is stored as
 // JSON, so the field names must not change. Its slices are immutable.
 type Lost struct {
-	// The versions of lost records are lost too.
+	// Records and Registers are the keys whose record or register is lost. A lost record's entry in
+	// the index of versions is lost too.
 	Records, Registers Keys
 	// Markers means that the markers of the current reaping round are lost.
 	Markers bool

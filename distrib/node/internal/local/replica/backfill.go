@@ -83,7 +83,7 @@ func (r *Replica) Backfill(ctx context.Context, entries []core.PageEntry) (chang
 	rest := entries
 	if r.isWorthBackfill(core.PageBytes(entries)) {
 		b := newBackfill(r, entries)
-		// After a failure, the merge either succeeds or meets the same cause.
+		// If the backfill fails, the merge below stores all entries and reports any lasting error.
 		if r.opts.Bulk.Write(entries, func() error { return b.run(ctx) }) == nil {
 			rest = b.rest
 			changed = b.changed

@@ -13,9 +13,9 @@ import (
 // listUnlearned fills a page with the keys whose register has a version that their record lacks.
 //
 // A scan of the registers is normally the cheapest way, because it passes no other keys, and an
-// inline register's entry is empty. But a register that an eventual write or a repair has overtaken
-// stays separate, with its values. Once the scan has met more values than the same keys take in the
-// index of versions, it finishes the page from that index.
+// inline register's entry is empty. But a register that an eventual write or a repair has
+// superseded stays separate, with its values. Once the scan has read more bytes than the same keys
+// take in the index of versions, it finishes the page from that index.
 func (r *Replica) listUnlearned(b *pageBuilder) error {
 	indexed := r.coverage.Load().includes(b.q.First, b.q.Last) && !r.lost().Registers.Overlaps(b.q.First, b.q.Last)
 	var switchAfter []byte
@@ -37,7 +37,7 @@ func (r *Replica) listUnlearned(b *pageBuilder) error {
 }
 
 // addIfUncovered is like addIfUnlearned, given the key's head under prefix. It reads the register
-// only if that head leaves a doubt.
+// only if that is separate, and the head does not show that the record covers it.
 func (r *Replica) addIfUncovered(b *pageBuilder, prefix, key, head []byte) error {
 	h, err := r.decodeHead(prefix, head)
 	if err != nil {

@@ -72,8 +72,8 @@ func (r *Replica) unindex(first, last uint64) (hasIndex bool) {
 	return c != nil
 }
 
-// storeUnindexed writes the set of unindexed tokens. It needs no fsync, because writes become
-// durable in order.
+// storeUnindexed writes the set of unindexed keys. It needs no fsync, because writes become durable
+// in order.
 func (r *Replica) storeUnindexed(unindexed damage.Keys) error {
 	return r.opts.Store.Apply(damage.UnindexedOps(unindexed), core.SyncLater)
 }
@@ -227,8 +227,8 @@ func (r *Replica) setCovered(key []byte, h *core.Head) (read int, err error) {
 	return k.register.Value.Size(), err
 }
 
-// correctEntries makes the entries of keys match their current heads. It reads separate registers
-// through registers.
+// correctEntries makes the entries of keys match their current heads. The separate registers come
+// from the given replica, which lets a Rewriter bypass the guard.
 func (r *Replica) correctEntries(keys []string, registers *Replica) error {
 	correct := func() error {
 		return r.forEachLockedGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {

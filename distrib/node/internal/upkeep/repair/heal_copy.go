@@ -19,7 +19,8 @@ import (
 // The limits on one page of a healed range: the number of keys, and the bytes of keys and values.
 const healPageKeys, healPageBytes = 2048, 1 << 20
 
-// firstHealPageKeys is smaller, because a request cannot say where a span ends within a partition.
+// firstHealPageKeys keeps the first page small. A request has no upper bound within a partition, so
+// a full page could extend far beyond a short span.
 const firstHealPageKeys = 32
 
 var errTooFewReplicas = errors.New("too few healthy replicas to restore a corrupt range")

@@ -37,7 +37,7 @@ func (s *Repairer) restoreRegisters(ctx context.Context) {
 }
 
 // tryRestoreRegisters makes one attempt to rejoin and to copy all of the node's registers from the
-// other replicas. It leaves the copy to tryRebuild while registersFollowRecords.
+// other replicas. It leaves the copy to tryRebuild if the records must arrive first.
 func (s *Repairer) tryRestoreRegisters(ctx context.Context) error {
 	if !s.state().CanAccept() {
 		if err := s.rejoin(ctx); err != nil {

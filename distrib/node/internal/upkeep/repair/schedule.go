@@ -25,8 +25,8 @@ type schedule struct {
 	Scrub damage.ScrubPosition `json:",omitzero"`
 }
 
-// isDue reports whether the current interval has ended. A time from a fast clock does not postpone
-// that.
+// isDue reports whether the current interval has ended. It also reports true if a wrong clock has
+// put the start an interval or more into the future.
 func (p schedule) isDue(now time.Time, interval time.Duration) bool {
 	return p.Since == 0 || now.Sub(time.UnixMilli(p.Since)).Abs() >= interval
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// scrubRetryWait is the pause after a scrub has failed for another reason than corruption.
+// scrubRetryWait is the pause after a scrub has failed for a reason other than corruption.
 const scrubRetryWait = time.Minute
 
 // errAwaitsQuarantine means that the scrub can continue once the damaged files are quarantined.
