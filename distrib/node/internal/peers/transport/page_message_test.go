@@ -46,7 +46,7 @@ func TestPageMessages(t *testing.T) {
 	}
 	merge := &core.MergePageRequest{Entries: pageEntries(), Sync: core.SyncLater}
 	requireRoundTrip(t, merge, (*mergePageRequest)(merge), decodeMergePage)
-	for _, unknown := range []*keysRequest{{Content: core.ListVersions + 1}, {Source: core.FromSalvage + 1}} {
+	for _, unknown := range []*keysRequest{{Content: core.ListCopy + 1}, {Source: core.FromSalvage + 1}} {
 		_, err := decodeKeys(unknown.append(nil))
 		require.ErrorContains(t, err, "unknown content")
 	}
