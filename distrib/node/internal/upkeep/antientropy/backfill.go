@@ -3,10 +3,12 @@ package antientropy
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+	"github.com/cambiumdb/cambium/internal/splitmix"
 )
 
 // Local describes the node that runs an exchange. A copy to that node bypasses the transport, so
@@ -27,6 +29,9 @@ func (x *exchange) backfill(ctx context.Context, c copyPlan, q core.KeysRequest)
 	if local.Registers {
 		q.Content = core.ListCopy
 	}
+	// The ranges of a rebuild have the same few owners, which should share the reads.
+	start := splitmix.Mix(q.First) % uint64(len(c.from))
+	c.from = slices.Concat(c.from[start:], c.from[:start])
 	b := local.Data.NewBackfiller()
 	total := 0
 	failed := x.copyPages(ctx, c, q, func(ctx context.Context, node uint64, entries []core.PageEntry) error {

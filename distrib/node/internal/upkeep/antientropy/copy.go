@@ -22,9 +22,13 @@ func CopyRequest(first, last uint64) core.KeysRequest {
 	}
 }
 
+// A source of a copy may lack one in sourceSlack keys. Concurrent writes keep the counts of
+// complete replicas from being equal.
+const sourceSlack = 256
+
 // copyPlan describes a copy of a range in pages.
 type copyPlan struct {
-	from  uint64   // the node with the most keys
+	from  []uint64 // the nodes with about the most keys, in the order in which to try them
 	to    []uint64 // the nodes that have fewer than half as many
 	first uint64   // the token at which the copy starts
 }
@@ -34,8 +38,11 @@ type copyPlan struct {
 // finished.
 func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
 	source := slices.Index(keys, slices.Max(keys))
-	c := copyPlan{from: x.nodes[source], first: math.MaxUint64}
+	c := copyPlan{first: math.MaxUint64}
 	for i, node := range x.nodes {
+		if keys[i] >= keys[source]-keys[source]/sourceSlack {
+			c.from = append(c.from, node)
+		}
 		if 2*keys[i] >= keys[source] || x.isSkipped(node) {
 			continue
 		}
@@ -50,7 +57,7 @@ func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
 }
 
 // copyRange carries out a plan up to the token last. It only saves work for the comparison that
-// follows it. It may therefore give up if the source cannot list its records, or if a node has
+// follows it. It may therefore give up if no source can list its records, or if a node has
 // space only for tombstones.
 func (x *exchange) copyRange(ctx context.Context, c copyPlan, last uint64) error {
 	q := CopyRequest(c.first, last)
@@ -71,11 +78,8 @@ func (x *exchange) copyPages(
 	ctx context.Context, c copyPlan, q core.KeysRequest, store func(ctx context.Context, node uint64, entries []core.PageEntry) error,
 ) error {
 	for entries, err := range x.pages(ctx, c.from, q) {
-		if errors.Is(err, core.ErrDamaged) {
-			return nil
-		}
 		if err != nil {
-			return &NodeError{c.from, err}
+			return err
 		}
 		for _, node := range c.to {
 			if err := x.skipIfFull(node, store(ctx, node, entries)); err != nil {
@@ -90,17 +94,22 @@ func (x *exchange) copyPages(
 }
 
 // pages is like core.Pages, but asks again for a record that the node has withheld. That request
-// names the record's size, so that the node can reserve the memory.
-func (x *exchange) pages(ctx context.Context, node uint64, q core.KeysRequest) iter.Seq2[[]core.PageEntry, error] {
+// names the record's size, so that the node can reserve the memory. If a source is damaged or
+// rebuilding, the next one takes over. The pages end early if none is left.
+func (x *exchange) pages(ctx context.Context, sources []uint64, q core.KeysRequest) iter.Seq2[[]core.PageEntry, error] {
 	return func(yield func([]core.PageEntry, error) bool) {
-		for more := true; more; {
+		for more := true; more && len(sources) > 0; {
 			var page core.Page
 			err := x.retryOverloaded(ctx, func() (err error) {
-				page, err = x.t.Keys(ctx, node, new(q))
+				page, err = x.t.Keys(ctx, sources[0], new(q))
 				return err
 			})
+			if errors.Is(err, core.ErrDamaged) {
+				sources = sources[1:]
+				continue
+			}
 			if err != nil {
-				yield(nil, err)
+				yield(nil, &NodeError{sources[0], err})
 				return
 			}
 			if n := len(page.Entries); n > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
@@ -20,9 +21,10 @@ import (
 // copyCluster has an empty node 1, and a node 2 with data.
 type copyCluster struct {
 	nodes
-	store         *storetest.Mem // of node 1
-	reads, copied atomic.Int64   // records read one at a time, and in pages
-	onPage        func() error   // optional; called before each request for a page
+	store         *storetest.Mem  // of node 1
+	reads, copied atomic.Int64    // records read one at a time, and in pages
+	copiedFrom    [4]atomic.Int64 // by node ID
+	onPage        func() error    // optional; called before each request for a page
 }
 
 func newCopyCluster(t *testing.T, keys int) *copyCluster {
@@ -48,6 +50,7 @@ func (c *copyCluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) 
 	page, err := c.nodes.Keys(ctx, to, r)
 	if r.Content == core.ListRecords {
 		c.copied.Add(int64(len(page.Entries)))
+		c.copiedFrom[to].Add(int64(len(page.Entries)))
 	}
 	return page, err
 }
@@ -66,6 +69,44 @@ func TestCopyFillsEmptyReplica(t *testing.T) {
 	require.EqualValues(t, keys, c.copied.Load())
 	require.Zero(t, c.reads.Load())
 	require.Zero(t, c.store.Unsynced())
+}
+
+// addSource adds a node 3 with the data of node 2.
+func (c *copyCluster) addSource(t *testing.T) {
+	c.nodes = append(c.nodes, startNode(t, 3, storetest.NewMem()))
+	_, err := Exchange(t.Context(), c.nodes, []uint64{2, 3}, 0, maxToken, Options{})
+	require.NoError(t, err)
+}
+
+func TestSourcesShareCopy(t *testing.T) {
+	const keys = 600
+	c := newCopyCluster(t, keys)
+	c.addSource(t)
+	for chunk := range (ring.Span{Last: maxToken}).Chunks() {
+		_, err := Exchange(t.Context(), c, c.ids(), chunk.First, chunk.Last, Options{Local: Local{Node: 1, Data: c.nodes[0].Data}})
+		require.NoError(t, err)
+	}
+	require.EqualValues(t, keys, c.copied.Load())
+	require.InDelta(t, keys/2, c.copiedFrom[2].Load(), keys/6)
+}
+
+func TestCopyContinuesWithNextSource(t *testing.T) {
+	const keys = pageKeys + 100
+	c := newCopyCluster(t, keys)
+	c.addSource(t)
+	requests := 0
+	c.onPage = func() error {
+		requests++
+		if requests == 2 {
+			return core.ErrDamaged
+		}
+		return nil
+	}
+	_, err := c.exchange(t)
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+	require.ElementsMatch(t, []int64{pageKeys, 100}, []int64{c.copiedFrom[2].Load(), c.copiedFrom[3].Load()})
+	require.Zero(t, c.reads.Load())
 }
 
 // A node accepts writes while it receives a copy.
