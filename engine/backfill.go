@@ -68,6 +68,7 @@ func (db *DB) Backfill(ctx context.Context, fill func(*Batch) error) error {
 type backfill struct {
 	db   *DB
 	snap *Snapshot
+	runs []*backfillRun // those with entries left after step 2
 }
 
 // backfillRun holds the entries for one column family, in ascending order.
@@ -156,12 +157,12 @@ func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 			return err
 		}
 	}
-	runs = slices.DeleteFunc(runs, func(run *backfillRun) bool { return len(run.entries) == 0 })
-	if len(runs) == 0 {
+	b.runs = slices.DeleteFunc(runs, func(run *backfillRun) bool { return len(run.entries) == 0 })
+	if len(b.runs) == 0 {
 		return db.Sync()
 	}
 	db.disk.measure(0, false)
-	return b.merge(ctx, runs, nil)
+	return b.merge(ctx, nil)
 }
 
 // retryBackfill repeats a step of a backfill until it is done or has failed, for up to limit.
@@ -251,20 +252,21 @@ func (it *Iterator) hasEntryOrTombstone(key []byte, first bool) (bool, error) {
 	return it.merged.Valid() && it.order.Equal(it.merged.Key().User, key), it.merged.Err()
 }
 
-// merge runs step 3 for the first of runs, and continues with the others where a compaction would
-// install its result. All families thus keep their reservations until the common edit.
-func (b *backfill) merge(ctx context.Context, runs []*backfillRun, edits familyEdits) error {
+// merge runs step 3 for the first run without an edit, and continues with the others where a
+// compaction would install its result. All families thus keep their reservations until step 4.
+func (b *backfill) merge(ctx context.Context, edits familyEdits) error {
 	db := b.db
-	if len(runs) == 0 {
+	if len(edits) == len(b.runs) {
 		return b.commit(ctx, edits)
 	}
-	f := runs[0].family
+	run := b.runs[len(edits)]
+	f := run.family
 	var refused error
 	continued := false
 	err := db.scheduler.runManual(ctx, func() (_ *backgroundJob, due bool) {
 		version := f.version()
 		defer version.Unref()
-		plan := compaction.Backfill(version, runs[0].entries)
+		plan := compaction.Backfill(version, run.entries)
 		// Waiting for space could mean waiting for the claim of the previous family.
 		if fits, _ := db.disk.fits(f.spaceNeeded(version, plan)); !fits {
 			refused = errNoSpaceToRewrite
@@ -274,7 +276,7 @@ func (b *backfill) merge(ctx context.Context, runs []*backfillRun, edits familyE
 			j.unpaced = true
 			j.install = func(edit *manifest.Edit) error {
 				continued = true
-				return b.merge(ctx, runs[1:], append(edits, edit))
+				return b.merge(ctx, append(edits, edit))
 			}
 			return f.runPlan(ctx, j)
 		}), true
@@ -302,6 +304,11 @@ func (b *backfill) commit(ctx context.Context, edits familyEdits) error {
 		}
 		if db.queue.openRangeSeq > b.snap.seq { // its tombstone ends at the keys that existed then
 			return false, errorf(ErrConflict, "a concurrent range delete had an open end")
+		}
+		for _, run := range b.runs { // the manifest would skip the edit of a dropped family
+			if err := run.family.usable(); err != nil {
+				return false, err
+			}
 		}
 		seq, err := db.nextIngestSeq(1)
 		if err != nil {

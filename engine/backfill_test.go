@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -127,6 +128,77 @@ func TestBackfillKeepsTableOfTombstones(t *testing.T) {
 		require.NoError(t, errors.Join(db.Delete([]byte("a"), nil), db.Flush(), db.WaitIdle(t.Context()), db.Compact(nil, nil)))
 	}))
 	require.Equal(t, "b=copy", content(t, db, nil))
+}
+
+// The compaction sees neither the backfill's tables nor its snapshot.
+func TestBackfillEndsBeforePickedCompaction(t *testing.T) {
+	db := open(t, "db", small(vfs.NewMem()))
+	defer db.Close()
+	db.PauseCompactions()
+	var compact func() error
+	require.NoError(t, backfill(t, db, "a=copy b=copy c=copy d=copy", func() {
+		put(t, db, "b=new")
+		require.NoError(t, errors.Join(db.Delete([]byte("a"), nil), db.DeleteRange([]byte("c"), []byte("d"), nil), db.Flush()))
+		compact = db.PickPurge()
+	}))
+	require.NoError(t, compact())
+	require.Equal(t, "b=new d=copy", content(t, db, nil))
+}
+
+// onTableSync calls do once, when the nth table from now is synced.
+func onTableSync(fs *vfs.Mem, n int32, do func()) {
+	var tables atomic.Int32
+	fs.SetSyncHook(func(op, name string) {
+		if op == "sync" && strings.HasSuffix(name, ".sst") && tables.Add(1) == n {
+			do()
+		}
+	})
+}
+
+func TestBackfillOfDroppedFamily(t *testing.T) {
+	for tables := range int32(4) {
+		fs := vfs.NewMem()
+		db := open(t, "db", small(fs))
+		require.NoError(t, errors.Join(second(db.CreateFamily("other", nil)), second(db.CreateFamily("third", nil))))
+		drop := func() { require.NoError(t, db.DropFamily("other")) }
+		onTableSync(fs, tables, drop)
+		require.ErrorIs(t, backfill(t, db, "a=copy", func() {
+			if tables == 0 {
+				drop()
+			}
+		}), engine.ErrNoFamily, "after %d tables", tables)
+		require.Empty(t, content(t, db, nil))
+		require.NoError(t, db.WaitIdle(t.Context()))
+		requireOnlyTreeFiles(t, fs, db, fmt.Sprint(tables))
+		require.NoError(t, db.Close())
+	}
+}
+
+// The backfill moves a reference to a damaged value while RepairFiles waits for the old table.
+func TestBackfillDuringRepairFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newDamageFixture(t, engine.Leveled)
+		f.flush(0, 40, 5000)
+		require.NoError(t, f.Compact(nil, nil))
+		_, blob := f.newest()
+		f.reopen(func() { flipByte(t, f.fs, blob, inData) })
+		require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
+		repaired := make(chan error)
+		onTableSync(f.fs, 1, func() {
+			go func() { repaired <- f.RepairFiles(t.Context(), nil) }()
+			synctest.Wait()
+		})
+		require.NoError(t, f.Backfill(t.Context(), func(b *engine.Batch) error {
+			for i := 1; i < fixtureKeys; i += 2 {
+				f.model[string(fixtureKey(i))] = []byte("copy")
+				b.Put(fixtureKey(i), []byte("copy"))
+			}
+			return nil
+		}))
+		require.NoError(t, <-repaired)
+		require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
+		checkValues(t, f.DB)
+	})
 }
 
 func TestBackfillWaitsForSnapshots(t *testing.T) {

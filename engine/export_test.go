@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -96,6 +97,20 @@ func (db *DB) Purge() error { return db.defaultFamily.Purge() }
 
 // Purge is like DB.Purge, for this family.
 func (f *Family) Purge() error { return f.purge(f.ctx, nil, nil, 0) }
+
+// PickPurge reserves a purge of the newest table in L0, and returns a function that runs it.
+func (db *DB) PickPurge() (run func() error) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	f := db.defaultFamily
+	v := f.version()
+	defer v.Unref()
+	job := f.reserveJob(v, compaction.Purge(v, 0, v.Levels[0][0]), f.runAutomatic)
+	return func() error { return job.run(1) }
+}
+
+// PauseCompactions keeps automatic compactions from starting.
+func (db *DB) PauseCompactions() { db.scheduler.pauseCompactions() }
 
 // FastRetries shortens the delay before failed background work is retried.
 func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }
