@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -191,6 +193,42 @@ func TestBackfillWithWriters(t *testing.T) {
 	g.Wait()
 	require.Equal(t, len(entries), r.requireWhole(entries))
 	r.requireSame(mergedReplica(t, shuffled, 400))
+}
+
+// A quarantine cancels a backfill that has written its tables and is waiting for a snapshot.
+func TestQuarantineDuringBackfill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const writes = 8
+		entries := copiedEntries(60, 1000, 6000)
+		fs := vfs.NewMem()
+		r := openBackfillTarget(t, fs)
+		snapshot := sync.OnceValue(r.db().NewSnapshot)
+		fs.SetSyncHook(func(_, name string) {
+			if strings.HasSuffix(name, ".sst") {
+				snapshot()
+			}
+		})
+		failed := make(chan error)
+		go func() {
+			_, err := r.Backfill(t.Context(), entries)
+			failed <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		for i, k := range entries[:writes] {
+			require.NoError(t, r.writeOver(k, i))
+		}
+		start := time.Now()
+		require.NoError(t, r.guard.Quarantine(t.Context(), func() error {
+			require.ErrorIs(t, <-failed, core.ErrDamaged)
+			return r.LoadVersions(r.store)
+		}))
+		require.Less(t, time.Since(start), 100*time.Millisecond, "virtual time")
+		require.NoError(t, snapshot().Close())
+		require.Equal(t, writes, r.requireWhole(entries))
+		_, err := r.Backfill(t.Context(), entries)
+		require.NoError(t, err)
+		r.requireSame(mergedReplica(t, entries, writes))
+	})
 }
 
 func TestBackfillWritesOnce(t *testing.T) {
