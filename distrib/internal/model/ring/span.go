@@ -26,3 +26,14 @@ func (s Span) Chunks() iter.Seq[Span] {
 		}
 	}
 }
+
+// GroupByChunk splits list into runs whose tokens lie between the same multiples of ChunkTokens.
+func GroupByChunk[T any](list []T, token func(T) uint64) (groups [][]T) {
+	for i, item := range list {
+		if i == 0 || token(item)/ChunkTokens != token(list[i-1])/ChunkTokens {
+			groups = append(groups, nil)
+		}
+		groups[len(groups)-1] = append(groups[len(groups)-1], item)
+	}
+	return groups
+}

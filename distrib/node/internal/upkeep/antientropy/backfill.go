@@ -7,6 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/internal/splitmix"
 )
@@ -23,18 +24,42 @@ type Local struct {
 	Registers bool
 }
 
-// backfill is like copyPages, for a plan whose receivers include the local node.
-func (x *exchange) backfill(ctx context.Context, c copyPlan, q core.KeysRequest) error {
-	local := x.opts.Local
-	if local.Registers {
-		q.Content = core.ListCopy
+// SharedRange is a token range, and the nodes that take part in its exchange.
+type SharedRange struct {
+	ring.Span
+	Nodes []uint64
+}
+
+// Prefetch makes the copies to o.Local.Node with which the exchanges of some ascending ranges would
+// begin. Small ranges then share their tables and fsyncs. The node should have no records between
+// the ranges. Prefetch stops at a failure, which the exchanges will meet and report.
+func Prefetch(ctx context.Context, t core.Transport, ranges []SharedRange, o Options) {
+	if len(ranges) < 2 {
+		return
 	}
-	// The ranges of a rebuild have the same few owners, which should share the reads.
-	start := splitmix.Mix(q.First) % uint64(len(c.from))
-	c.from = slices.Concat(c.from[start:], c.from[:start])
+	var plans []copyPlan
+	for _, r := range ranges {
+		x := newExchange(t, r.Nodes, o)
+		hashes, keys, err := x.rangeHashes(ctx, r.First, r.Last)
+		if err != nil {
+			break
+		}
+		if c := x.planCopy(hashes, keys, r.Last); slices.Contains(c.to, o.Local.Node) {
+			c.to = []uint64{o.Local.Node}
+			plans = append(plans, c)
+		}
+	}
+	if len(plans) > 0 {
+		_ = newExchange(t, nil, o).backfill(ctx, plans...) // see above
+	}
+}
+
+// backfill is like copyPages, for plans whose receivers include the local node.
+func (x *exchange) backfill(ctx context.Context, plans ...copyPlan) (failed error) {
+	local := x.opts.Local
 	b := local.Data.NewBackfiller()
 	total := 0
-	failed := x.copyPages(ctx, c, q, func(ctx context.Context, node uint64, entries []core.PageEntry) error {
+	store := func(ctx context.Context, node uint64, entries []core.PageEntry) error {
 		if node != local.Node {
 			return x.sendPage(ctx, node, entries)
 		}
@@ -45,7 +70,19 @@ func (x *exchange) backfill(ctx context.Context, c copyPlan, q core.KeysRequest)
 		}
 		defer local.Pacer.Yield(ctx, x.opts.Scheduler.Now(), false)
 		return b.Add(ctx, entries)
-	})
+	}
+	for _, c := range plans {
+		q := CopyRequest(c.first, c.last)
+		if local.Registers {
+			q.Content = core.ListCopy
+		}
+		// The ranges of a rebuild have the same few owners, which should share the reads.
+		start := splitmix.Mix(c.first) % uint64(len(c.from))
+		c.from = slices.Concat(c.from[start:], c.from[:start])
+		if failed = x.copyPages(ctx, c, q, store); failed != nil {
+			break
+		}
+	}
 	// Flush even after a failure, so that the next attempt can skip these pages.
 	defer local.Pacer.Yield(ctx, x.opts.Scheduler.Now(), false)
 	err := cmp.Or(x.skipIfFull(local.Node, b.Flush(ctx)), local.Data.SyncTo(x.opts.Sync))

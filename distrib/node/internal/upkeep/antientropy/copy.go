@@ -31,14 +31,15 @@ type copyPlan struct {
 	from  []uint64 // the nodes with about the most keys, in the order in which to try them
 	to    []uint64 // the nodes that have fewer than half as many
 	first uint64   // the token at which the copy starts
+	last  uint64
 }
 
-// planCopy decides which nodes need a copy. hashes has each node's subranges, and keys has each
-// node's total number of keys. The plan skips the leading subranges that an interrupted copy has
+// planCopy decides which nodes need a copy. hashes and keys are the results of rangeHashes for a
+// range that ends at last. The plan skips the leading subranges that an interrupted copy has
 // finished.
-func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
+func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int, last uint64) copyPlan {
 	source := slices.Index(keys, slices.Max(keys))
-	c := copyPlan{first: math.MaxUint64}
+	c := copyPlan{first: math.MaxUint64, last: last}
 	for i, node := range x.nodes {
 		if keys[i] >= keys[source]-keys[source]/sourceSlack {
 			c.from = append(c.from, node)
@@ -56,16 +57,14 @@ func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
 	return c
 }
 
-// copyRange carries out a plan up to the token last. It only saves work for the comparison that
-// follows it. It may therefore give up if no source can list its records, or if a node has
-// space only for tombstones.
-func (x *exchange) copyRange(ctx context.Context, c copyPlan, last uint64) error {
-	q := CopyRequest(c.first, last)
+// copyRange carries out a plan. It only saves work for the comparison that follows it. It may
+// therefore give up if no source can list its records, or if a node has space only for tombstones.
+func (x *exchange) copyRange(ctx context.Context, c copyPlan) error {
 	var err error
 	if slices.Contains(c.to, x.opts.Local.Node) {
-		err = x.backfill(ctx, c, q)
+		err = x.backfill(ctx, c)
 	} else {
-		err = x.copyPages(ctx, c, q, x.sendPage)
+		err = x.copyPages(ctx, c, CopyRequest(c.first, c.last), x.sendPage)
 	}
 	if errors.Is(err, core.ErrDiskFull) {
 		return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
 
 // copyCluster has an empty node 1, and a node 2 with data.
@@ -88,6 +89,42 @@ func TestSourcesShareCopy(t *testing.T) {
 	}
 	require.EqualValues(t, keys, c.copied.Load())
 	require.InDelta(t, keys/2, c.copiedFrom[2].Load(), keys/6)
+}
+
+// backfillCounter is a store that counts its backfills.
+type backfillCounter struct {
+	core.Store
+	calls int
+}
+
+func (s *backfillCounter) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
+	s.calls++
+	return s.Store.Backfill(ctx, prepare)
+}
+
+// Each range alone is too small for a backfill.
+func TestPrefetchCombinesRanges(t *testing.T) {
+	c := newCopyCluster(t, 0)
+	for i := range 400 {
+		put(t, c.nodes[1], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, distrib.Value{Data: make([]byte, 1000)})
+	}
+	var ranges []SharedRange
+	for chunk := range (ring.Span{Last: maxToken}).Chunks() {
+		ranges = append(ranges, SharedRange{ring.Span{First: chunk.First, Last: chunk.First + ring.ChunkTokens/2}, c.ids()})
+	}
+	store := &backfillCounter{Store: c.store}
+	c.nodes[0].Data = replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), BackfillBytes: 1 << 20})
+	Prefetch(t.Context(), c, ranges, Options{Local: Local{Node: 1, Data: c.nodes[0].Data}})
+	require.Equal(t, 1, store.calls)
+	require.Zero(t, c.store.Unsynced())
+	var total Report
+	for _, r := range ranges {
+		report, err := Exchange(t.Context(), c, r.Nodes, r.First, r.Last, Options{})
+		require.NoError(t, err)
+		total.Add(report)
+	}
+	require.Zero(t, total.Sent)
+	require.EqualValues(t, total.RangeKeys, c.copied.Load(), "the keys between the ranges must stay behind")
 }
 
 func TestCopyContinuesWithNextSource(t *testing.T) {

@@ -104,11 +104,7 @@ func (r *Report) Add(other Report) {
 // high 64 bits of tokens. Exchange fails if any node fails to respond. Records that were sent
 // before the failure stay in place.
 func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last uint64, o Options) (Report, error) {
-	if o.Throttle == nil {
-		o.Throttle = func(context.Context, int) error { return nil }
-	}
-	o.Scheduler = sched.OrSystem(o.Scheduler)
-	x := &exchange{t: t, nodes: nodes, opts: o}
+	x := newExchange(t, nodes, o)
 	err := x.descend(ctx, first, last, true)
 	if err != nil {
 		err = fmt.Errorf("repair tokens %016x to %016x: %w", first, last, err)
@@ -137,20 +133,27 @@ type exchange struct {
 	report Report
 }
 
-// descend splits a range, compares the hashes of the subranges, and recurses into those that
-// differ. mayCopy is false within a range that has been copied.
-func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool) error {
+func newExchange(t core.Transport, nodes []uint64, o Options) *exchange {
+	if o.Throttle == nil {
+		o.Throttle = func(context.Context, int) error { return nil }
+	}
+	o.Scheduler = sched.OrSystem(o.Scheduler)
+	return &exchange{t: t, nodes: nodes, opts: o}
+}
+
+// rangeHashes returns each node's subranges of a range, and each node's total number of keys.
+func (x *exchange) rangeHashes(ctx context.Context, first, last uint64) ([][]core.RangeHash, []int, error) {
 	all := make([][]core.RangeHash, len(x.nodes))
 	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
 		all[i], err = x.t.RangeHashes(ctx, node, &core.RangeHashesRequest{First: first, Last: last, Count: fanOut})
 		return err
 	}); err != nil {
-		return err
+		return nil, nil, err
 	}
-	held := make([]int, len(all)) // the keys on each node
+	held := make([]int, len(all))
 	for i, hashes := range all {
 		if !slices.EqualFunc(hashes, all[0], func(a, b core.RangeHash) bool { return a.First == b.First && a.Last == b.Last }) {
-			return errors.New("the replicas have split the range differently")
+			return nil, nil, errors.New("the replicas have split the range differently")
 		}
 		bytes := int64(0)
 		for _, sub := range hashes {
@@ -158,12 +161,23 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 			bytes += sub.Bytes
 		}
 		if x.report.Compared == 0 {
-			x.report.RangeKeys, x.report.RangeBytes = max(x.report.RangeKeys, held[i]), max(x.report.RangeBytes, bytes)
+			x.report.RangeKeys = max(x.report.RangeKeys, held[i])
+			x.report.RangeBytes = max(x.report.RangeBytes, bytes)
 		}
 	}
-	if c := x.planCopy(all, held); mayCopy && len(c.to) > 0 {
+	return all, held, nil
+}
+
+// descend splits a range, compares the hashes of the subranges, and recurses into those that
+// differ. mayCopy is false within a range that has been copied.
+func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool) error {
+	all, held, err := x.rangeHashes(ctx, first, last)
+	if err != nil {
+		return err
+	}
+	if c := x.planCopy(all, held, last); mayCopy && len(c.to) > 0 {
 		x.report.Compared += len(all[0])
-		if err := x.copyRange(ctx, c, last); err != nil {
+		if err := x.copyRange(ctx, c); err != nil {
 			return err
 		}
 		return x.descend(ctx, first, last, false)
@@ -192,7 +206,6 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 		between = 0
 	}
 	for _, d := range differ {
-		var err error
 		if d.keys <= leafKeys || d.last-d.first < leafTokens {
 			err = x.repairLeaf(ctx, d.first, d.last)
 		} else {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -136,24 +135,27 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 	}
 	refills := &refillSurvey{Repairer: s, known: recovery.Survey{}}
 	var incomplete, anyLeft atomic.Bool
+	repair := func(r ring.Span) {
+		s.opts.Dirty.BeginRepair(r)
+		left, own, bytes := s.repairRange(ctx, r, mode, refills)
+		s.logError("failed to record the result of a repair", s.endRepair(r, left))
+		if len(left) > 0 {
+			anyLeft.Store(true)
+		}
+		if own {
+			progress(r.Share(), bytes)
+		} else {
+			incomplete.Store(true)
+		}
+	}
 	g, _ := sched.NewGroup(ctx, s.sched, concurrency)
-	for _, r := range chunks {
+	for _, group := range ring.GroupByChunk(chunks, func(r ring.Span) uint64 { return r.First }) {
 		g.Go(func() error {
-			if ctx.Err() != nil {
-				return ctx.Err()
+			s.prefetch(ctx, group)
+			for i := 0; i < len(group) && ctx.Err() == nil; i++ {
+				repair(group[i])
 			}
-			s.opts.Dirty.BeginRepair(r)
-			left, own, bytes := s.repairRange(ctx, r, mode, refills)
-			s.logError("failed to record the result of a repair", s.endRepair(r, left))
-			if len(left) > 0 {
-				anyLeft.Store(true)
-			}
-			if own {
-				progress(r.Share(), bytes)
-			} else {
-				incomplete.Store(true)
-			}
-			return nil
+			return ctx.Err()
 		})
 	}
 	finished := g.Wait() == nil && ctx.Err() == nil
@@ -341,10 +343,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
 	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched}
 	if mode != recovery.RebuildNone {
-		o.Local = antientropy.Local{
-			Node: s.opts.Self.ID, Data: s.opts.Data, Pacer: s.opts.Copies,
-			Registers: s.registersFollowRecords() && s.opts.Topology().ClusterVersion() >= version.V14,
-		}
+		o.Local = s.local()
 		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
 	}
 	return antientropy.Exchange(ctx, s.opts.Transport, nodes, first, last, o)

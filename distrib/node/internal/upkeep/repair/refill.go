@@ -5,9 +5,11 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 )
 
 // An owner that starts without its data fetches that data itself, and serves no reads until then.
@@ -18,6 +20,34 @@ import (
 // isRefilling reports whether an owner with the given records is rebuilding an empty store.
 func isRefilling(records recovery.Holding) bool {
 	return records == recovery.Partial || records == recovery.Lost || records == recovery.Accepted
+}
+
+// local describes this node as the receiver of a rebuild's copies.
+func (s *Repairer) local() antientropy.Local {
+	return antientropy.Local{
+		Node: s.opts.Self.ID, Data: s.opts.Data, Pacer: s.opts.Copies,
+		Registers: s.registersFollowRecords() && s.opts.Topology().ClusterVersion() >= version.V14,
+	}
+}
+
+// prefetch copies this node's segments within spans together, if it is refilling a lost store.
+func (s *Repairer) prefetch(ctx context.Context, spans []ring.Span) {
+	records, _ := s.state().Holdings()
+	if !isRefilling(records) || s.opts.Self.Incarnation == 1 || ctx.Err() != nil {
+		return
+	}
+	v, release := s.opts.Rebalancer.View() // as in repairRange
+	defer release()
+	var ranges []antientropy.SharedRange
+	for _, r := range spans {
+		for _, g := range ring.Overlapping(v.ReadRing().SegmentsOf(s.opts.Self.ID), r.First, r.Last) {
+			owners := s.remaining(g.Nodes)
+			if len(owners) > 1 && !slices.ContainsFunc(owners, func(id uint64) bool { return s.opts.Liveness(id) == core.Down }) {
+				ranges = append(ranges, antientropy.SharedRange{Span: ring.Span{First: max(r.First, g.First.Hi), Last: min(r.Last, g.Last.Hi)}, Nodes: owners})
+			}
+		}
+	}
+	antientropy.Prefetch(ctx, s.opts.Transport, ranges, antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched, Local: s.local()})
 }
 
 // refillSurvey finds the owners that are refilling their stores. It asks each at most once, and is

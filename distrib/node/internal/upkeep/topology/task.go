@@ -244,7 +244,8 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 	m.mu.Lock()
 	for i, p := range m.ranges {
 		if !m.progress.isDone(i) {
-			pending, owners = append(pending, i), append(owners, p.from...)
+			pending = append(pending, i)
+			owners = append(owners, p.from...)
 			work += p.share()
 		}
 	}
@@ -259,33 +260,62 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 	failures := make([]error, len(m.ranges))
 	meter := m.opts.Meters.Start(string(t.Change.Stage), work)
 	defer meter.Stop()
-	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
-	for _, i := range pending {
-		p := m.ranges[i]
-		for _, id := range p.from {
+	ready := slices.DeleteFunc(pending, func(i int) bool {
+		for _, id := range m.ranges[i].from {
 			failures[i] = cmp.Or(failures[i], notReady[id])
 		}
-		if failures[i] != nil {
-			continue
-		}
-		g.Go(func() error {
-			size, err := do(ctx, p)
-			failures[i] = err
-			if errors.Is(err, core.ErrDiskFull) { // the other ranges would be fetched in vain
-				return err
+		return failures[i] != nil
+	})
+	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
+	for _, group := range ring.GroupByChunk(ready, func(i int) uint64 { return m.ranges[i].first }) {
+		g.Go(func() (err error) {
+			m.prefetch(ctx, t, group)
+			for _, i := range group {
+				var size dataSize
+				switch size, failures[i] = do(ctx, m.ranges[i]); {
+				case failures[i] == nil:
+					meter.Add(m.ranges[i].share(), size.Bytes)
+					err = m.finishRange(i, size)
+				case errors.Is(failures[i], core.ErrDiskFull): // the other ranges would be fetched in vain
+					err = failures[i]
+				}
+				if err = cmp.Or(err, ctx.Err()); err != nil {
+					break
+				}
 			}
-			if err != nil {
-				return ctx.Err()
-			}
-			meter.Add(p.share(), size.Bytes)
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			m.progress.markDone(i, size)
-			m.setProblem("")
-			return m.progress.save(m.opts.Store, core.SyncLater)
+			return err
 		})
 	}
 	return cmp.Or(g.Wait(), cmp.Or(failures...))
+}
+
+func (m *Rebalancer) finishRange(i int, size dataSize) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.progress.markDone(i, size)
+	m.setProblem("")
+	return m.progress.save(m.opts.Store, core.SyncLater)
+}
+
+// prefetch copies the records of some incoming ranges together, if this node is joining. A member
+// has its own records between those ranges.
+func (m *Rebalancer) prefetch(ctx context.Context, t *core.Topology, indexes []int) {
+	if t.Change.Stage != core.StageStream || hasMember(t.Members, m.opts.Self) || ctx.Err() != nil {
+		return
+	}
+	var ranges []antientropy.SharedRange
+	for _, i := range indexes {
+		p := m.ranges[i]
+		ranges = append(ranges, antientropy.SharedRange{Span: ring.Span{First: p.first, Last: p.last}, Nodes: append([]uint64{m.opts.Self}, p.from...)})
+	}
+	antientropy.Prefetch(ctx, m.opts.Transport, ranges, antientropy.Options{
+		Sync: core.SyncLater, Throttle: m.opts.Pacer.Throttle, Scheduler: m.opts.Scheduler, Local: m.local(),
+	})
+}
+
+// local describes this node as the receiver of its incoming ranges.
+func (m *Rebalancer) local() antientropy.Local {
+	return antientropy.Local{Node: m.opts.Self, Data: m.opts.Replica, Pacer: m.opts.Pacer, Registers: m.topology().ClusterVersion() >= version.V14}
 }
 
 // checkFenced returns an error for each of the given nodes that may still execute a request from
@@ -358,10 +388,7 @@ func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, e
 // fetchRecords gives this node the records of the old owners, whose disks may be full. It returns
 // the size of the range on the node that had the most of it, and whether any record was sent.
 func (m *Rebalancer) fetchRecords(ctx context.Context, p tokenRange) (size dataSize, differed bool, err error) {
-	local := antientropy.Local{
-		Node: m.opts.Self, Data: m.opts.Replica, Pacer: m.opts.Pacer, Registers: m.topology().ClusterVersion() >= version.V14,
-	}
-	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from, local)
+	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from, m.local())
 	return dataSize{r.RangeKeys, r.RangeBytes}, r.Sent > 0, err
 }
 
