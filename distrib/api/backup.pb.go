@@ -419,7 +419,7 @@ type ExportRequest struct {
 	Last uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
 	// If not empty, the page starts after this key, which has the upper 64 bits of from.
 	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
-	// The fingerprints of records that the caller has. The response omits their siblings.
+	// The fingerprints of records that the caller has, in order. The response omits those records.
 	Known []uint64 `protobuf:"fixed64,5,rep,packed,name=known,proto3" json:"known,omitempty"`
 	// If not empty, the page ends at this key or earlier. The key must follow the start of the page,
 	// but need not exist. Nodes of 0.2.0 ignore known and through.
@@ -512,9 +512,13 @@ type ExportResponse struct {
 	// The value of after for the next call.
 	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
 	// A hash of the keys and versions of this page, including the omitted ones. kvctl 0.2.0 uses it.
-	Hash          uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Hash uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
+	// For each element of known, whether the page has omitted that record. Nodes of 0.2.0 send none.
+	Unchanged []bool `protobuf:"varint,6,rep,packed,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// The IEEE CRC-32 of the keys of those records, which reveals a collision of fingerprints.
+	UnchangedChecksum uint32 `protobuf:"fixed32,7,opt,name=unchanged_checksum,json=unchangedChecksum,proto3" json:"unchanged_checksum,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ExportResponse) Reset() {
@@ -578,6 +582,20 @@ func (x *ExportResponse) GetAfter() []byte {
 func (x *ExportResponse) GetHash() uint64 {
 	if x != nil {
 		return x.Hash
+	}
+	return 0
+}
+
+func (x *ExportResponse) GetUnchanged() []bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return nil
+}
+
+func (x *ExportResponse) GetUnchangedChecksum() uint32 {
+	if x != nil {
+		return x.UnchangedChecksum
 	}
 	return 0
 }
@@ -1209,13 +1227,15 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\x04last\x18\x03 \x01(\x06R\x04last\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
 	"\x05known\x18\x05 \x03(\x06R\x05known\x12\x18\n" +
-	"\athrough\x18\x06 \x01(\fR\athrough\"\xa4\x01\n" +
+	"\athrough\x18\x06 \x01(\fR\athrough\"\xf1\x01\n" +
 	"\x0eExportResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12 \n" +
 	"\vunavailable\x18\x03 \x03(\tR\vunavailable\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\x06R\x04hash\"V\n" +
+	"\x04hash\x18\x05 \x01(\x06R\x04hash\x12\x1c\n" +
+	"\tunchanged\x18\x06 \x03(\bR\tunchanged\x12-\n" +
+	"\x12unchanged_checksum\x18\a \x01(\aR\x11unchangedChecksum\"V\n" +
 	"\vHashRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +

@@ -112,6 +112,9 @@ const (
 	// BackUpByTimestamp takes a key as unchanged if its newest version is. An incremental backup
 	// then misses a sibling that arrives late.
 	BackUpByTimestamp
+	// HashPageWithoutVersions takes replicas' pages as equal if they have the same keys. A backup
+	// then has the versions of a stale replica.
+	HashPageWithoutVersions
 	// SkipPageSync acknowledges a page of records without an fsync.
 	SkipPageSync
 	// KeepDigestsInBackfill keeps using the digests of a range that has been backfilled.
@@ -271,6 +274,7 @@ func (m Mutant) String() string {
 		ServeExpiredCopy:            "ServeExpiredCopy",
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
 		BackUpByTimestamp:           "BackUpByTimestamp",
+		HashPageWithoutVersions:     "HashPageWithoutVersions",
 		ResumeAtNextToken:           "ResumeAtNextToken",
 		KeepDigestsInBackfill:       "KeepDigestsInBackfill",
 		BackfillVersionsFirst:       "BackfillVersionsFirst",

@@ -100,6 +100,30 @@ func TestCreateExportsFullyInDoubt(t *testing.T) {
 	}
 }
 
+// TestCreateAfterRestoreOfOlderData replaces a namespace with restored ones, whose versions all
+// have the same counter, and timestamps from before the previous backup.
+func TestCreateAfterRestoreOfOlderData(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	sources := []Store{memStore{}.locked(), memStore{}.locked()}
+	for i, source := range sources {
+		c.put("n1", "k", fmt.Sprint(i), c.get("n1", "k"))
+		c.fill("", fmt.Sprint(i))
+		c.backUp(source)
+	}
+	store := memStore{}.locked()
+	for _, source := range slices.Backward(sources) {
+		_, err := c.restorePart(source, Selection{Into: "n"})
+		require.NoError(t, err)
+		c.backUp(store)
+		_, err = c.restorePart(store, Selection{Namespace: "n", Into: "copy"})
+		require.NoError(t, err)
+		require.Equal(t, c.dump("n"), c.dump("copy"))
+		c.dropNamespace("n")
+		c.dropNamespace("copy")
+	}
+}
+
 // TestCollidingKeys backs up keys with the same token. Two of them fill a page each.
 func TestCollidingKeys(t *testing.T) {
 	t.Parallel()

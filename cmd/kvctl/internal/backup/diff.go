@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"hash/crc32"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 )
@@ -12,11 +13,17 @@ import (
 // keys have maxKnownBytes.
 const minKnownKeys, maxKnownKeys, maxKnownBytes = 256, 8192, 1 << 20
 
+// baseEntry is an entry of an index.
+type baseEntry struct {
+	entry
+	unchanged bool // the cluster has confirmed it
+}
+
 // differ writes the differences between the pages of an export and the base of a layerWriter. It
 // reads only the indexes of the base.
 type differ struct {
 	out    *layerWriter
-	ahead  []entry      // the next keys of the base
+	ahead  []baseEntry  // the next keys of the base
 	index  *shardReader // the keys after those
 	window int          // the number of keys for the next request
 
@@ -41,12 +48,12 @@ func (d *differ) peek(ctx context.Context, i int) (entry, error) {
 		if !d.index.at.valid() {
 			return entry{}, nil
 		}
-		d.ahead = append(d.ahead, d.index.at)
+		d.ahead = append(d.ahead, baseEntry{entry: d.index.at})
 		if err := d.index.advance(ctx); err != nil {
 			return entry{}, err
 		}
 	}
-	return d.ahead[i], nil
+	return d.ahead[i].entry, nil
 }
 
 // setKnown describes the next keys of the base in q.
@@ -66,10 +73,18 @@ func (d *differ) setKnown(ctx context.Context, q *api.ExportRequest) error {
 
 // addPage writes the changed records of a page, and removes the keys that it has passed over.
 func (d *differ) addPage(ctx context.Context, page *api.ExportResponse) error {
+	unchanged, err := d.markUnchanged(page)
+	if err != nil {
+		return err
+	}
 	// A page with many values ends early. A smaller window then avoids listing the same keys again.
-	d.window = min(max(2*len(page.Records), minKnownKeys), maxKnownKeys)
+	d.window = min(max(2*(len(page.Records)+unchanged), minKnownKeys), maxKnownKeys)
 	for _, r := range page.Records {
-		if err := d.add(ctx, r); err != nil {
+		if err := d.advancePast(ctx, entryOf(r)); err != nil {
+			return err
+		}
+		d.result.count(r)
+		if err := d.out.write(ctx, r); err != nil {
 			return err
 		}
 	}
@@ -80,49 +95,44 @@ func (d *differ) addPage(ctx context.Context, page *api.ExportResponse) error {
 		end.BackupRecord = &api.BackupRecord{}
 		copy(end.token[:], page.Next)
 	}
-	old, err := d.advanceTo(ctx, end)
-	if !old.valid() {
-		return err
-	}
-	return d.remove(ctx, old)
+	return d.advancePast(ctx, end)
 }
 
-func (d *differ) add(ctx context.Context, r *api.BackupRecord) error {
-	switch old, err := d.advanceTo(ctx, entryOf(r)); {
-	case err != nil:
-		return err
-	case len(r.Siblings) > 0:
-		d.result.count(r)
-		return d.out.write(ctx, r)
-	case !old.valid() || old.Fingerprint != r.Fingerprint:
-		return fmt.Errorf("%w: key %.80q has the fingerprint of another key", ErrDamaged, r.Key)
-	default:
-		d.result.count(old.BackupRecord)
-		d.unchanged++
-		return nil
+// markUnchanged marks the entries that page confirms, and returns their number.
+func (d *differ) markUnchanged(page *api.ExportResponse) (n int, err error) {
+	var checksum uint32
+	for i := range min(len(page.Unchanged), len(d.ahead)) {
+		if page.Unchanged[i] {
+			d.ahead[i].unchanged = true
+			checksum = crc32.Update(checksum, crc32.IEEETable, d.ahead[i].Key)
+			n++
+		}
 	}
+	if checksum != page.UnchangedChecksum {
+		return 0, fmt.Errorf("%w: a key has the fingerprint of another key", ErrDamaged)
+	}
+	return n, nil
 }
 
-// advanceTo removes the keys of the base that precede e. If the base has the key of e, it consumes
-// and returns that entry.
-func (d *differ) advanceTo(ctx context.Context, e entry) (entry, error) {
+// advancePast consumes the keys of the base through e, which is a changed record or the end of a
+// page. It removes those that are neither unchanged nor replaced by e.
+func (d *differ) advancePast(ctx context.Context, e entry) error {
 	for {
 		old, err := d.peek(ctx, 0)
 		if !old.valid() || d.index.order.before(e, old) {
-			return entry{}, err
+			return err
+		}
+		isReplaced := len(e.GetSiblings()) > 0 && bytes.Equal(old.Key, e.Key)
+		if d.ahead[0].unchanged {
+			d.result.count(old.BackupRecord)
+			d.unchanged++
+		} else if !isReplaced {
+			if err := d.out.write(ctx, &api.BackupRecord{Key: old.Key}); err != nil {
+				return err
+			}
 		}
 		d.ahead = d.ahead[1:]
-		if bytes.Equal(old.Key, e.GetKey()) {
-			return old, nil
-		}
-		if err := d.remove(ctx, old); err != nil {
-			return entry{}, err
-		}
 	}
-}
-
-func (d *differ) remove(ctx context.Context, old entry) error {
-	return d.out.write(ctx, &api.BackupRecord{Key: old.Key})
 }
 
 // finish ends the layer after the last page, and returns the shard.

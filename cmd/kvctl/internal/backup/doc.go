@@ -47,8 +47,8 @@
 // # Incremental backups
 //
 // Create sends the fingerprints from the indexes of its base to the cluster, page by page. The
-// cluster lists its live keys, and adds the values of those with other fingerprints. A key that it
-// does not list was deleted or has expired, even if its tombstone is gone. The cluster keeps no
+// cluster confirms those that are current, and returns its other live records. Any remaining key of
+// the base was deleted or has expired, even if its tombstone is gone. The cluster keeps no
 // state for this, so any of its manifests in any store can serve as the base, also after a rebuild
 // or a topology change. That is also how Create resumes: it builds on the partial manifest.
 //

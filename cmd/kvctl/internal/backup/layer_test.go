@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"hash/crc64"
 	"io/fs"
 	"maps"
@@ -74,10 +75,14 @@ func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]by
 		}
 		e := entries[0]
 		entries = entries[1:]
-		if slices.Contains(q.Known, e.Fingerprint) {
-			e.Siblings = nil
+		page := &api.ExportResponse{Next: e.token[:], After: e.Key}
+		if i := slices.Index(q.Known, e.Fingerprint); i >= 0 {
+			page.Unchanged = append(make([]bool, i), true)
+			page.UnchangedChecksum = crc32.ChecksumIEEE(e.Key)
+		} else {
+			page.Records = []*api.BackupRecord{e.BackupRecord}
 		}
-		return &api.ExportResponse{Records: []*api.BackupRecord{e.BackupRecord}, Next: e.token[:], After: e.Key}, nil
+		return page, nil
 	}
 	s, err := c.copy(t.Context(), base)
 	if errors.Is(err, errStoreFailed) {
@@ -128,6 +133,16 @@ func TestLayers(t *testing.T) {
 		mostLayers = max(mostLayers, len(last.Layers))
 	}
 	require.Equal(t, maxLayers, mostLayers)
+}
+
+func TestCollidingFingerprints(t *testing.T) {
+	store := memStore{}
+	base := addLayer(t, store, nil, map[string][]byte{"deleted": {1}}, -1)
+	c := shardCopier{store: store, export: func(*api.ExportRequest, tally) (*api.ExportResponse, error) {
+		return &api.ExportResponse{Unchanged: []bool{true}, UnchangedChecksum: crc32.ChecksumIEEE([]byte("new"))}, nil
+	}}
+	_, err := c.copy(t.Context(), base.Layers)
+	require.ErrorIs(t, err, ErrDamaged)
 }
 
 // TestDamage changes and removes each object of a backup in turn.

@@ -2,9 +2,12 @@ package core
 
 import (
 	"bytes"
+	"encoding/binary"
 	"iter"
 	"slices"
 	"sort"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -42,6 +45,9 @@ type KeysRequest struct {
 	// Keys applies only to ListRecords. If it is not empty, the node looks up these keys, in this
 	// order, instead of scanning the range. It needs cluster version 14.
 	Keys [][]byte
+	// KnownHash applies only to ListVersions. If it is set and equals the Page.VersionsHash of the
+	// reply, the node sets only Page.Known.
+	KnownHash uint64
 }
 
 // Content selects the keys of a page, and the fields of their entries.
@@ -97,6 +103,30 @@ type Page struct {
 	Withheld int
 	// Busy means that the node is serving clients, so a background copy should pause.
 	Busy bool
+	// Known means that the node has omitted the page because of KeysRequest.KnownHash.
+	Known bool
+}
+
+// VersionsHash returns a hash of a page of ListVersions. It ignores the ballots of learned values,
+// which may differ between replicas that agree. Without them, a scan can only read more registers.
+func (p *Page) VersionsHash() uint64 {
+	hash := xxh3.Hash(p.End)
+	var b []byte
+	for i := range p.Entries {
+		e := &p.Entries[i]
+		b = append(binary.AppendUvarint(b[:0], uint64(len(e.Key))), e.Key...)
+		if !mutants.Enabled(mutants.HashPageWithoutVersions) {
+			b = AppendRecord(b, e.Record)
+		}
+		for _, dot := range e.Acceptor.Unlearned {
+			b = appendDot(b, dot)
+			for _, n := range e.Acceptor.Ballot {
+				b = binary.BigEndian.AppendUint64(b, n)
+			}
+		}
+		hash = xxh3.HashSeed(b, hash)
+	}
+	return hash
 }
 
 // PageEntry is one entry of a page.

@@ -25,7 +25,8 @@ import (
 //
 // The caller names the records that it already has by their fingerprints. For each page:
 //
-//  1. All owners list the versions of their keys, without values. The coordinator merges them.
+//  1. All owners list the versions of their keys, without values. The coordinator merges them. One
+//     owner goes first, and the others send their lists only if those have a different hash.
 //  2. It selects the live keys whose fingerprint the caller lacks, and the keys that have an
 //     unlearned linearizable write.
 //  3. It loads their values from one owner, and from another only if that one has a version
@@ -126,8 +127,8 @@ func (c *Coordinator) Export(ctx context.Context, from Cursor, o ExportOptions) 
 	return page, nil
 }
 
-// fingerprint identifies the versions of a key. Backups store it. It includes the timestamps, so
-// that it stays unique even if a dot is issued again after a loss of data.
+// fingerprint identifies the versions of a key. Backups store it. It includes the timestamps and
+// expiry times, so that it stays unique even if a dot is issued again after a loss of data.
 func fingerprint(key []byte, r core.Record) uint64 {
 	if mutants.Enabled(mutants.BackUpByTimestamp) {
 		r = core.Record{slices.MaxFunc(r, func(a, b distrib.Sibling) int { return cmp.Compare(a.Value.Time, b.Value.Time) })}
@@ -136,6 +137,7 @@ func fingerprint(key []byte, r core.Record) uint64 {
 	b := binary.BigEndian.AppendUint64(scratch[:0], core.RecordHash(key, r))
 	for i := range r {
 		b = binary.BigEndian.AppendUint64(b, uint64(r[i].Value.Time))
+		b = binary.BigEndian.AppendUint64(b, uint64(r[i].Value.Expires))
 	}
 	return xxh3.Hash(b)
 }
@@ -166,20 +168,33 @@ func (x *exporter) fetch(ctx context.Context, owners []uint64, q *core.KeysReque
 func (x *exporter) askAll(ctx context.Context, owners []uint64, q *core.KeysRequest) (nodes []uint64, pages []core.Page, err error) {
 	replies := make([]core.Page, len(owners))
 	errs := make([]error, len(owners))
-	var all sched.WaitGroup
-	for i, node := range owners {
+	ask := func(i int, q *core.KeysRequest) {
+		node := owners[i]
 		if x.missed[node] || x.Liveness(node) == core.Down {
 			errs[i] = core.ErrUnreachable
-			continue
+			return
 		}
-		all.Go(x.Scheduler, func() {
-			replies[i], errs[i] = x.Transport.Keys(ctx, node, q)
-			x.ObserveReply(node, errs[i])
-		})
+		replies[i], errs[i] = x.Transport.Keys(ctx, node, q)
+		x.ObserveReply(node, errs[i])
+	}
+	first := max(0, slices.Index(owners, x.Self))
+	ask(first, q)
+	rest := *q
+	if errs[first] == nil && q.Content == core.ListVersions {
+		rest.KnownHash = replies[first].VersionsHash()
+	}
+	var all sched.WaitGroup
+	for i := range owners {
+		if i != first {
+			all.Go(x.Scheduler, func() { ask(i, &rest) })
+		}
 	}
 	all.Wait(x.Scheduler)
 	causes := ""
 	for i, node := range owners {
+		if replies[i].Known {
+			replies[i] = replies[first]
+		}
 		if errs[i] == nil {
 			nodes = append(nodes, node)
 			pages = append(pages, replies[i])

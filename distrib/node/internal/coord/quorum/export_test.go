@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -175,6 +176,56 @@ func TestExportSpreadsLoads(t *testing.T) {
 			require.LessOrEqual(t, node.Data.ValuesLoaded(), int64(keys/2), "node %d", id)
 		}
 	})
+}
+
+// listCounter is a transport that counts the versions that node 1 receives from its peers.
+type listCounter struct {
+	core.AsyncTransport
+	entries atomic.Int64
+}
+
+func (l *listCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	page, err := l.AsyncTransport.Keys(ctx, to, r)
+	if to != 1 && r.Content == core.ListVersions {
+		l.entries.Add(int64(len(page.Entries)))
+	}
+	return page, err
+}
+
+func TestExportSendsOnlyListsThatDiffer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		c.storeOn("k", value("v"), 1, 2, 3)
+		c.putLinearizable("register", "v")
+		time.Sleep(time.Second) // the owners learn the decision
+		c.addSibling("k", "w", 3)
+		co := c.coordinator(1)
+		co.opts.ClusterVersion = func() uint32 { return version.V14 }
+		counter := &listCounter{AsyncTransport: co.Transport}
+		co.Transport = counter
+		page, err := co.Export(t.Context(), Cursor{}, ExportOptions{Last: math.MaxUint64})
+		require.NoError(t, err)
+		require.Equal(t, map[string][]string{"k": {"v", "w"}, "register": {"v"}}, exportedValues(page.Entries))
+		require.EqualValues(t, 2, counter.entries.Load(), "only node 3 sends its list")
+	})
+}
+
+func TestFingerprintOfReusedDot(t *testing.T) {
+	seen := map[uint64]bool{}
+	for _, v := range []distrib.Value{{Time: 1}, {Time: 2}, {Time: 1, Expires: 1}} {
+		seen[fingerprint([]byte("k"), core.Record{{Value: v}})] = true
+	}
+	require.Len(t, seen, 3)
+}
+
+func TestVersionsHashCoversUnlearnedWrites(t *testing.T) {
+	hash := func(ballot uint64, unlearned ...vclock.Dot) uint64 {
+		status := core.AcceptorStatus{Ballot: [4]uint64{ballot}, Unlearned: unlearned}
+		return (&core.Page{Entries: []core.PageEntry{{Key: []byte("k"), Acceptor: status}}}).VersionsHash()
+	}
+	require.Equal(t, hash(1), hash(2))
+	require.NotEqual(t, hash(1), hash(1, vclock.Dot{}))
+	require.NotEqual(t, hash(1, vclock.Dot{}), hash(2, vclock.Dot{}))
 }
 
 // These changes are on one replica and have old timestamps, or are in no record at all.

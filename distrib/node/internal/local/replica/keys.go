@@ -86,6 +86,9 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 	if err == nil && !durable {
 		err = r.Sync()
 	}
+	if err == nil && q.KnownHash != 0 && q.KnownHash == b.page.VersionsHash() {
+		return core.Page{Known: true}, nil
+	}
 	return b.page, err
 }
 

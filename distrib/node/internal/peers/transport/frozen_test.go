@@ -84,6 +84,7 @@ func addPageSamples(s testenv.Samples) {
 		"registers": {Content: core.ListRegisters, Source: core.FromReadable, Filter: core.KeyFilter{Prefix: "p", NoNamespace: true}},
 		"ballots":   {Content: core.ListBallots},
 		"versions":  {Content: core.ListVersions},
+		"known":     {Content: core.ListVersions, KnownHash: (&core.Page{Entries: []core.PageEntry{{Key: frozenKey, Record: frozenRecord}}}).VersionsHash()},
 		"copy":      {Content: core.ListCopy},
 		"lookups":   {Content: core.ListRecords, Keys: [][]byte{frozenKey, []byte("other")}},
 		"marked":    {Content: core.ListMarked, Source: core.FromAny},
@@ -97,6 +98,7 @@ func addPageSamples(s testenv.Samples) {
 	}
 	page := core.Page{Entries: entries, End: []byte("z"), Withheld: 1000, Busy: true}
 	testenv.AddSample(s, "keys reply", page, keysReply(page).append(nil), decodeKeysReply)
+	testenv.AddSample(s, "keys reply/known", core.Page{Known: true}, keysReply{Known: true}.append(nil), decodeKeysReply)
 	merge := &core.MergePageRequest{Entries: entries, Sync: core.SyncSoon}
 	testenv.AddSample(s, "merge page", merge, (*mergePageRequest)(merge).append(nil), decodeMergePage)
 }

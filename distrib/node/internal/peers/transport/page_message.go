@@ -34,6 +34,9 @@ func (r *keysRequest) append(dst []byte) []byte {
 	for _, key := range r.Keys {
 		dst = appendBytes(dst, key)
 	}
+	if r.KnownHash != 0 {
+		dst = binary.BigEndian.AppendUint64(dst, r.KnownHash)
+	}
 	return dst
 }
 
@@ -50,20 +53,32 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	for r.Content == core.ListRecords && len(d.Rest) > 0 && d.Err == nil {
 		r.Keys = append(r.Keys, d.bytes())
 	}
+	if r.Content == core.ListVersions && len(d.Rest) > 0 {
+		r.KnownHash = d.Uint64()
+	}
 	if r.Content > core.ListCopy || r.Source > core.FromSalvage {
 		d.Fail(fmt.Sprintf("unknown content %d or source %d", r.Content, r.Source))
 	}
 	return r, d.end("keys request")
 }
 
+// knownPage is the whole reply for core.Page.Known. Any other reply starts with a bool.
+const knownPage = 2
+
 func (r keysReply) size() int { return len(r.End) + entriesSize(r.Entries) }
 
 func (r keysReply) append(dst []byte) []byte {
+	if r.Known {
+		return append(dst, knownPage)
+	}
 	dst = binary.AppendUvarint(appendBool(dst, r.Busy), uint64(r.Withheld))
 	return appendEntries(appendBytes(dst, r.End), r.Entries)
 }
 
 func decodeKeysReply(b []byte) (core.Page, error) {
+	if len(b) == 1 && b[0] == knownPage {
+		return core.Page{Known: true}, nil
+	}
 	d := newDecoder(b)
 	page := core.Page{Busy: d.bool(), Withheld: d.size(), End: d.bytesOrNil(), Entries: d.entries()}
 	return page, d.end("keys reply")

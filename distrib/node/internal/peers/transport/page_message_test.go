@@ -41,7 +41,7 @@ func TestPageMessages(t *testing.T) {
 		Filter: core.KeyFilter{Prefix: "p", NoNamespace: true}, Acceptor: core.AcceptorRequired,
 	}
 	requireRoundTrip(t, q, (*keysRequest)(q), decodeKeys)
-	for _, page := range []core.Page{{Entries: []core.PageEntry{}}, {Entries: pageEntries(), End: []byte("end"), Withheld: 7, Busy: true}} {
+	for _, page := range []core.Page{{Known: true}, {Entries: []core.PageEntry{}}, {Entries: pageEntries(), End: []byte("end"), Withheld: 7, Busy: true}} {
 		requireRoundTrip(t, page, keysReply(page), decodeKeysReply)
 	}
 	merge := &core.MergePageRequest{Entries: pageEntries(), Sync: core.SyncLater}

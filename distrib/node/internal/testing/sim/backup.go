@@ -103,9 +103,7 @@ func (b *backupRun) noteUnavailable(names ...string) {
 // export returns the command that exports the next page.
 func (b *backupRun) export(w *world) command {
 	q := &api.ExportRequest{ClusterId: w.meta.topology.ClusterID, From: make([]byte, 16), Last: math.MaxUint64}
-	known := map[uint64]*api.BackupRecord{}
 	for _, r := range b.base {
-		known[r.Fingerprint] = r
 		q.Known = append(q.Known, r.Fingerprint)
 	}
 	if len(b.base) > 0 {
@@ -117,10 +115,13 @@ func (b *backupRun) export(w *world) command {
 			return err
 		}
 		b.noteUnavailable(page.Unavailable...)
-		for _, r := range page.Records {
-			if len(r.Siblings) == 0 {
-				r = known[r.Fingerprint]
+		for i, unchanged := range page.Unchanged {
+			if unchanged {
+				page.Records = append(page.Records, b.base[i])
 			}
+		}
+		slices.SortFunc(page.Records, func(a, b *api.BackupRecord) int { return core.CompareKeys(a.Key, b.Key) })
+		for _, r := range page.Records {
 			b.records = append(b.records, r)
 			var values []distrib.OpID
 			for _, s := range r.Siblings {

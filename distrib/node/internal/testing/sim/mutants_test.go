@@ -16,6 +16,7 @@ import (
 // seedsFor saves running the seeds whose workload rarely or never reaches a mutant.
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.BackfillVersionsFirst:     hasCrashesInRebuilds,
+	mutants.HashPageWithoutVersions:   hasBackup,
 	mutants.BackUpByTimestamp:         hasBackup,
 	mutants.ReserveEachAttempt:        hasOnlyEventualKeys, // a linearizable key would detect it first
 	mutants.StoreExpiredTicket:        func(seed uint64) bool { return seed%4 == 0 },

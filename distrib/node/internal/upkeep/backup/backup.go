@@ -8,6 +8,7 @@ package backup
 import (
 	"context"
 	"encoding/binary"
+	"hash/crc32"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -139,8 +140,17 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	s.Pacer.Yield(ctx, began, false)
 	s.throttle(ctx, page.Bytes)
 	r := &api.ExportResponse{Hash: page.Hash, Unavailable: s.namesOf(page.Missed)}
+	omitted := map[uint64]bool{}
 	for _, k := range page.Entries {
-		r.Records = append(r.Records, backupRecord(k))
+		if k.Record != nil {
+			r.Records = append(r.Records, backupRecord(k))
+			continue
+		}
+		omitted[k.Fingerprint] = true
+		r.UnchangedChecksum = crc32.Update(r.UnchangedChecksum, crc32.IEEETable, k.Key)
+	}
+	for _, fingerprint := range q.Known {
+		r.Unchanged = append(r.Unchanged, omitted[fingerprint])
 	}
 	if page.More {
 		token := page.Next.Token
