@@ -11,12 +11,18 @@ import (
 func (n *node) maybeCrashInBackfill() {
 	w, p := n.w, n.process
 	// Only a task can stop in the middle of a call.
-	if p == nil || p.current == nil || w.healing || !slices.Contains(w.faultKinds, crash) || !w.chance(100) {
+	if p == nil || p.current == nil || w.healing || !slices.Contains(w.faultKinds, crash) {
+		return
+	}
+	damaged := p.Repairer.StorageHealth().Damaged
+	if !damaged && n.corruption == nil {
+		n.checkVersions() // readers see this state even without a crash
+	}
+	if !w.chance(100) {
 		return
 	}
 	w.trace("crash in a backfill", n.id, 0)
 	w.stats.Faults[crash]++
-	damaged := p.Repairer.StorageHealth().Damaged
 	p.dead = true
 	w.after(0, func() {
 		if n.running != p {
