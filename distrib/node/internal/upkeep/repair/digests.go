@@ -36,14 +36,18 @@ func (s *Repairer) digestLoop(ctx context.Context) {
 	}
 	for wait := time.Duration(0); sched.Sleep(ctx, s.sched, wait) == nil; {
 		wait = tick
-		// The versions come first, so that the digests need no values.
-		err := cmp.Or(s.indexVersions(ctx), s.updateDigests(ctx), s.recheckIfDue(ctx))
+		err := cmp.Or(s.updateIndexes(ctx), s.recheckIfDue(ctx))
 		onlyLost := errors.Is(err, damage.ErrLost) // a retry reads nothing until the range is healed
 		if err != nil && !onlyLost && ctx.Err() == nil {
 			s.logError("failed to update the versions and digests for repair; will retry", err)
 			wait = digestRetryWait
 		}
 	}
+}
+
+// updateIndexes completes the versions first, so that the digests need no values.
+func (s *Repairer) updateIndexes(ctx context.Context) error {
+	return cmp.Or(s.indexVersions(ctx), s.updateDigests(ctx))
 }
 
 var errUpgraded = errors.New("the cluster version has changed")
@@ -90,7 +94,7 @@ func (s *Repairer) recheckIfDue(ctx context.Context) error {
 	if p.Since != 0 {
 		last := p.Next + min(math.MaxUint64/uint64(steps), math.MaxUint64-p.Next)
 		s.opts.Data.Recheck(p.Next, last)
-		err = s.updateDigests(ctx)
+		err = s.updateIndexes(ctx)
 		if ctx.Err() != nil {
 			return err // the next start repeats the step
 		}

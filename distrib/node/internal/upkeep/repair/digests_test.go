@@ -148,3 +148,23 @@ func TestRecheckSurvivesCrashes(t *testing.T) {
 		require.Len(t, page.Entries, keys)
 	})
 }
+
+// A step of the recheck corrects the versions before it stores its progress, and reads each value
+// once.
+func TestRecheckStepFinishesVersions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 100
+		c := newCluster(t, 1)
+		s := c.start(1)
+		s.opts.RepairInterval = time.Hour
+		mergeAll(t, s, keys, versionOf(1))
+		require.NoError(t, s.Data.UpdateDigests(func(int) error { return nil }))
+		require.Equal(t, keys, c.valuesLoaded(func() {
+			for range minRecheckSteps + 1 {
+				time.Sleep(time.Hour)
+				require.NoError(t, s.recheckIfDue(t.Context()))
+				require.Empty(t, s.Data.Unindexed())
+			}
+		}))
+	})
+}
