@@ -29,7 +29,6 @@ const (
 	ReissueReservedDot          // a replica forgets the dots that it has reserved but not stored
 	SkipWriteIntents            // a coordinator does not repair other nodes' keys after a crash
 	ForgetLostHints             // a node that lost its store repairs only its own ranges
-	ForgetDelegatedRange        // an owner does not mark a range whose repair it has taken over
 	RepairFromAnyReplica        // a repair reads one replica's values, although others have more
 	TrustSalvagedRanges         // a node keeps using the ranges from which it has removed corrupt data
 	JoinStartedBatch            // a get of a hot key joins a batch that began before it
@@ -167,6 +166,8 @@ const (
 const (
 	// SkipInterruptedFile resumes the scrub after the file that it was reading.
 	SkipInterruptedFile Mutant = NeverShedLoad + 1 + iota
+	// ForgetDelegatedRange takes over the repair of a range before its mark is durable.
+	ForgetDelegatedRange
 	// AssumeRegistersCovered finds no unlearned write through the index of versions.
 	AssumeRegistersCovered
 )

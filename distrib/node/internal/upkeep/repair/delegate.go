@@ -32,16 +32,10 @@ const minDelegatedSlots = 256
 // delegateDirty delegates the repair of other nodes' slots, if many slots are dirty. It returns the
 // ranges that the node must repair itself, and reports whether it has delegated all others.
 func (s *Repairer) delegateDirty(ctx context.Context) (kept []ring.Span, all bool) {
-	if s.opts.Dirty.Count() < minDelegatedSlots || s.opts.Topology().ClusterVersion() < version.V14 {
-		return []ring.Span{wholeRing}, true
-	}
-	var own slotList
-	for _, r := range s.ownedRanges() {
-		own.add(r.First, r.Last)
-	}
+	own := s.keptSlots(s.opts.Dirty.Count() >= minDelegatedSlots)
 	all = true
 	failed := map[uint64]bool{} // each further request to such a node could cost a timeout
-	for _, r := range s.dirtyChunks(damage.Tokens{wholeRing}.Without(damage.Tokens(own))) {
+	for _, r := range s.dirtyChunks(damage.Tokens{wholeRing}.Without(own)) {
 		if ctx.Err() != nil {
 			return own, false
 		}
@@ -51,6 +45,18 @@ func (s *Repairer) delegateDirty(ctx context.Context) (kept []ring.Span, all boo
 		all = all && len(left) == 0
 	}
 	return own, all
+}
+
+// keptSlots returns the slots whose repair the node does not delegate.
+func (s *Repairer) keptSlots(manyDirty bool) damage.Tokens {
+	if !manyDirty || s.opts.Topology().ClusterVersion() < version.V14 {
+		return damage.Tokens{wholeRing}
+	}
+	var own slotList
+	for _, r := range s.ownedRanges() {
+		own.add(r.First, r.Last)
+	}
+	return damage.Tokens(own)
 }
 
 // delegateRange performs steps 1 and 2, and returns the slots that stay dirty. It skips the
@@ -80,7 +86,7 @@ func (s *Repairer) delegateRange(ctx context.Context, r ring.Span, failed map[ui
 // AcceptDelegation performs step 2 if this node is q.Delegate. It refuses a range that the node
 // does not own, because a node that is leaving the cluster may never repair it.
 func (s *Repairer) AcceptDelegation(q *core.RangeHashesRequest) error {
-	if q.Delegate != s.opts.Self.ID || mutants.Enabled(mutants.ForgetDelegatedRange) {
+	if q.Delegate != s.opts.Self.ID {
 		return nil
 	}
 	v, release := s.opts.Rebalancer.View()
@@ -93,5 +99,8 @@ func (s *Repairer) AcceptDelegation(q *core.RangeHashesRequest) error {
 		return err
 	}
 	s.delegations.Add(1)
+	if mutants.Enabled(mutants.ForgetDelegatedRange) {
+		return nil
+	}
 	return s.opts.Data.Sync()
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
@@ -16,8 +17,11 @@ func (n *node) isDirty(token uint64) bool {
 	return ok && r.First <= token
 }
 
-// Each range stays marked on some node, although one owner is down and the others lose power.
-func TestDelegationKeepsMarks(t *testing.T) {
+func TestDelegationKeepsMarks(t *testing.T) { require.Zero(t, marksLostInDelegation(t)) }
+
+// marksLostInDelegation counts the sampled tokens that no node has marked after a delegation. One
+// owner is down, and the others lose power.
+func marksLostInDelegation(t *testing.T) (lost int) {
 	c := newCluster(t, 6, 6)
 	s := c.start(1)
 	disks := map[uint64]*storetest.Mem{}
@@ -34,13 +38,16 @@ func TestDelegationKeepsMarks(t *testing.T) {
 	}
 	for _, g := range s.placement().Segments() {
 		for _, token := range []uint64{g.First.Hi, g.First.Hi/2 + g.Last.Hi/2, g.Last.Hi} {
-			require.True(t, s.isDirty(token) || c.nodes[g.Nodes[0]].isDirty(token))
+			if !s.isDirty(token) && !c.nodes[g.Nodes[0]].isDirty(token) {
+				lost++
+			}
 		}
 		if !slices.Contains(g.Nodes, 1) {
 			inside := &core.RangeHashesRequest{First: g.First.Hi + 1, Last: g.Last.Hi - 1, Delegate: 1}
 			require.ErrorIs(t, s.AcceptDelegation(inside), core.ErrRefused)
 		}
 	}
+	return lost
 }
 
 func TestDelegationWaitsForUpgrade(t *testing.T) {
@@ -52,4 +59,22 @@ func TestDelegationWaitsForUpgrade(t *testing.T) {
 	s.repairAllDirty(t.Context())
 	require.Zero(t, s.opts.Dirty.Count())
 	require.Zero(t, other.opts.Dirty.Count())
+}
+
+func TestManualRepairDelegates(t *testing.T) {
+	c := newCluster(t, 6)
+	for id := range uint64(6) {
+		c.start(id + 1)
+	}
+	require.NoError(t, c.nodes[1].opts.Dirty.MarkAll())
+	for id := range uint64(6) {
+		n := c.nodes[id+1]
+		require.NoError(t, n.Repair(t.Context(), &api.RepairRequest{}, func(*api.RepairProgress) error { return nil }))
+	}
+	var delegations int64
+	for _, n := range c.nodes {
+		require.Zero(t, n.opts.Dirty.Count())
+		delegations += n.delegations.Load()
+	}
+	require.Positive(t, delegations)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 )
@@ -28,8 +29,9 @@ const healWait = 30 * time.Second
 // that replica time to heal.
 func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*api.RepairProgress) error) error {
 	began := s.sched.Now()
+	var scrubErr error
 	if r.All {
-		s.scrubAll(ctx)
+		scrubErr = s.scrubAll(ctx)
 	}
 	if r.AcceptLoss {
 		for end := s.sched.Now().Add(healWait); s.heal(ctx, true) != nil && ctx.Err() == nil && s.sched.Now().Before(end); {
@@ -42,6 +44,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 	}
 	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
 	m := &manualRepair{Repairer: s, send: send, left: tasks, clears: !r.All && s.state().Rebuild == recovery.RebuildNone}
+	m.kept = s.keptSlots(s.opts.Dirty.Count() >= minDelegatedSlots || s.state().Rebuild == recovery.RebuildFromAll)
 	m.progress.TotalRanges = uint64(len(tasks))
 	if m.clears {
 		for _, task := range tasks {
@@ -53,7 +56,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 			}
 		}()
 	}
-	if err := m.run(ctx); err != nil {
+	if err := cmp.Or(m.run(ctx), scrubErr); err != nil {
 		m.progress.Error = err.Error()
 		if err := send(&m.progress); err != nil {
 			return err
@@ -72,7 +75,8 @@ type manualRepair struct {
 	*Repairer
 	send     func(*api.RepairProgress) error
 	left     []repairTask
-	clears   bool // the tasks were passed to Dirty.BeginRepair
+	clears   bool          // the tasks were passed to Dirty.BeginRepair
+	kept     damage.Tokens // it delegates the other slots, which kvctl's second round repairs
 	progress api.RepairProgress
 }
 
@@ -104,7 +108,7 @@ func (m *manualRepair) pass(ctx context.Context) error {
 			i++
 			continue
 		}
-		report, err := m.repairOrMark(ctx, task)
+		report, err := m.repairOrDelegate(ctx, task)
 		m.progress.Compared += uint64(report.Compared)
 		m.progress.Listed += uint64(report.Listed)
 		m.progress.Sent += uint64(report.Sent)
@@ -133,6 +137,24 @@ func (m *manualRepair) pass(ctx context.Context) error {
 		}
 	}
 	return cmp.Or(damaged, nodeFailure, oversized)
+}
+
+// repairOrDelegate repairs the kept parts of a task, and delegates the rest. If a delegation fails,
+// it repairs the whole task.
+func (m *manualRepair) repairOrDelegate(ctx context.Context, task repairTask) (total antientropy.Report, _ error) {
+	for _, r := range (damage.Tokens{task.tokens}).Without(m.kept) {
+		if len(m.delegateRange(ctx, r, map[uint64]bool{})) > 0 {
+			return m.repairOrMark(ctx, task)
+		}
+	}
+	for _, r := range m.kept.Within(task.tokens) {
+		report, err := m.repairOrMark(ctx, repairTask{r, task.planned})
+		total.Add(report)
+		if err != nil {
+			return total, err
+		}
+	}
+	return total, nil
 }
 
 // repairOrMark synchronizes the current owners of a task's range. If that fails, it marks the range

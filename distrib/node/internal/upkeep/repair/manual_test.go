@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
@@ -167,6 +168,7 @@ func (c *comparedRanges) nodesAt(token uint64) (nodes []uint64) {
 
 func TestManualRepairComparesEachRangeOnce(t *testing.T) {
 	c := newCluster(t, 5)
+	c.topology.Version = version.First // delegates nothing
 	n := c.start(1)
 	compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 	n.opts.Transport = compared
@@ -189,6 +191,7 @@ func TestManualRepairFollowsTopologyChange(t *testing.T) {
 		all           bool
 	}{{3, 6, true}, {4, 6, false}, {6, 4, false}} {
 		c := newCluster(t, tc.before)
+		c.topology.Version = version.First // delegates nothing
 		n := c.start(1)
 		compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 		n.opts.Transport = compared

@@ -15,6 +15,9 @@ func TestMutants(t *testing.T) {
 	mutants.Enable(mutants.SkipInterruptedFile)
 	require.False(t, scrubFindsDamage(t))
 
+	mutants.Enable(mutants.ForgetDelegatedRange)
+	require.Positive(t, marksLostInDelegation(t))
+
 	mutants.Enable(mutants.AssumeRegistersCovered)
 	found, _ := scanOverwrittenRegisters(t)
 	require.Less(t, found, unannounced)

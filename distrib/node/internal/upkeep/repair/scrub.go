@@ -48,7 +48,7 @@ func (s *Repairer) scrubLoop(ctx context.Context) {
 }
 
 // scrubAll scrubs the whole store now. It gives up after healWait without any progress.
-func (s *Repairer) scrubAll(ctx context.Context) {
+func (s *Repairer) scrubAll(ctx context.Context) error {
 	var position damage.ScrubPosition
 	advanced := s.sched.Now()
 	progress := func(p damage.ScrubPosition) {
@@ -57,9 +57,10 @@ func (s *Repairer) scrubAll(ctx context.Context) {
 			advanced = s.sched.Now()
 		}
 	}
-	for errors.Is(s.scrub(ctx, position, progress), errAwaitsQuarantine) {
-		if s.sched.Now().Sub(advanced) > healWait || sched.Sleep(ctx, s.sched, tick/10) != nil {
-			return
+	for {
+		err := s.scrub(ctx, position, progress)
+		if !errors.Is(err, errAwaitsQuarantine) || s.sched.Now().Sub(advanced) > healWait || sched.Sleep(ctx, s.sched, tick/10) != nil {
+			return err
 		}
 	}
 }

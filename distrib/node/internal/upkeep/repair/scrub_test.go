@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,7 +80,8 @@ func scrubFindsDamage(t *testing.T) bool {
 func TestInterruptedScrubFindsDamage(t *testing.T) { require.True(t, scrubFindsDamage(t)) }
 
 func TestScrubContinuesAfterQuarantine(t *testing.T) {
-	for _, scrub := range []func(*Repairer, context.Context){(*Repairer).scrubLoop, (*Repairer).scrubAll} {
+	scrubAll := func(s *Repairer, ctx context.Context) { _ = s.scrubAll(ctx) }
+	for _, scrub := range []func(*Repairer, context.Context){(*Repairer).scrubLoop, scrubAll} {
 		synctest.Test(t, func(t *testing.T) {
 			store := newScrubbedStore(1)
 			n := newCluster(t, 1).startOn(1, store)
@@ -109,4 +111,18 @@ type sleepHook struct {
 func (h sleepHook) Wait(ctx context.Context, signal <-chan struct{}, timeout time.Duration) error {
 	h.before()
 	return h.Scheduler.Wait(ctx, signal, timeout)
+}
+
+// unreadableStore fails every scrub with an error that is not corruption.
+type unreadableStore struct{ salvagedStore }
+
+func (*unreadableStore) Verify(context.Context, damage.ScrubPosition, func(damage.ScrubPosition)) error {
+	return os.ErrPermission
+}
+
+func TestManualRepairReportsFailedScrub(t *testing.T) {
+	n := newCluster(t, 1).startOn(1, &unreadableStore{salvagedStore{Mem: storetest.NewMem()}})
+	progress, err := n.repairAll(t.Context())
+	require.ErrorContains(t, err, os.ErrPermission.Error())
+	require.Equal(t, progress.TotalRanges, progress.Ranges)
 }
