@@ -6,25 +6,55 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/sidecar"
+	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // damagedValues describes the damage in a blob file. The file's keys may be spread over all tables,
 // so removing it can mean rewriting the whole tree. RepairFiles therefore removes only the
-// references to its damaged records. Those records are then garbage, and damage to garbage is not
-// corruption.
+// references to its damaged records. It lists the file in CAMBIUM-REPAIRED, so that checks do not
+// report those records again.
 type damagedValues struct {
 	num  uint64
 	file sectorFile
 	gap  *blob.Gap // nil if the whole file is affected
 }
 
-// verifyRecords is like r.Verify for blob file num, but ignores damaged records to which no table
-// of version refers.
+const (
+	repairedFormat   = "cambium-repaired 1"
+	maxRepairedBytes = 1 << 20
+)
+
+// repairedBlobs returns the file numbers in CAMBIUM-REPAIRED. An unreadable list counts as empty,
+// because that only makes a check report the damage again.
+func (ts *tableCache) repairedBlobs() (nums []uint64) {
+	path := filename.Path(ts.dir, filename.Repaired, 0)
+	b, err := vfs.ReadFile(ts.fs, path, maxRepairedBytes)
+	if err != nil || sidecar.DecodeJSON(path, repairedFormat, b, &nums) != nil {
+		return nil
+	}
+	return nums
+}
+
+// addRepairedBlob adds num to CAMBIUM-REPAIRED, and removes the obsolete files from that list.
+func (db *DB) addRepairedBlob(num uint64) error {
+	versions := db.set.All()
+	defer versions.Unref()
+	others := slices.DeleteFunc(db.tables.repairedBlobs(), func(n uint64) bool { return n == num || findBlob(versions, n) == nil })
+	b, err := sidecar.EncodeJSON(repairedFormat, append(others, num))
+	if err != nil {
+		return err
+	}
+	return filename.Publish(db.fs, db.dir, filename.Base(filename.Repaired, 0), db.set.NewFileNum(), b)
+}
+
+// verifyRecords is like r.Verify for blob file num. If the file has been repaired, it ignores
+// damaged records to which no table of version refers.
 func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
 	_, damage := r.Verify(ctx, dead)
-	if !isDamagedFile(damage) || version.Blobs[num].GarbageCount == 0 {
+	if !isDamagedFile(damage) || !slices.Contains(ts.repairedBlobs(), num) {
 		return damage
 	}
 	d := &damagedValues{num: num, file: sectorFile{r.File(), filename.Base(filename.Blob, num)}}

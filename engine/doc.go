@@ -65,7 +65,8 @@
 // RocksDB ignores the additional files: CAMBIUM-LEDGER holds the [CumulativeWriteStats],
 // CAMBIUM-DEAD lists the garbage in blob files while the database is closed, CAMBIUM-CLOSED records
 // a clean close, CAMBIUM-RESERVE holds disk space for deletes and recovery, CAMBIUM-MIRROR is a
-// copy of the manifest for [Repair], CAMBIUM-OPTIONS is a copy of the last OPTIONS file, and
+// copy of the manifest for [Repair], CAMBIUM-OPTIONS is a copy of the last OPTIONS file,
+// CAMBIUM-REPAIRED lists the blob files in which [DB.RepairFiles] has left damaged garbage, and
 // CAMBIUM-BACKLOG has the unsynced writes that are not in the WAL yet. Do not copy the directory of
 // an open database; use [DB.Backup] or [DB.Checkpoint].
 //

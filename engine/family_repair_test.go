@@ -343,9 +343,7 @@ func TestVerifyCoversAllFamilies(t *testing.T) {
 	require.NoError(t, x.db.Verify(t.Context()))
 	names := slices.Concat(filesLike(t, x.mem, "db", "*.sst"), filesLike(t, x.mem, "db", "*.blob"))
 	for _, name := range names {
-		for at := 40; at < len(contentsOf(t, x.mem, name))-40; at += 32 { // some blob records are garbage
-			fileDamage{name, int64(at), 1}.apply(t, x.mem)
-		}
+		fileDamage{name, 40, 1}.apply(t, x.mem)
 	}
 	require.ErrorIs(t, x.db.Verify(t.Context()), engine.ErrCorruption)
 	require.Len(t, x.db.Metrics().Corruptions, len(names))

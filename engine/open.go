@@ -217,7 +217,7 @@ func (db *DB) open() error {
 		// The caller may have made the directory without syncing it. The parent need not be
 		// readable or on a file system that can be synced, so an error does not count.
 		_ = db.opts.FS.SyncDir(parentDir(db.dir))
-		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail} { // RocksDB's DestroyDB leaves them behind
+		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail, filename.Repaired} { // DestroyDB leaves them
 			if !dir.has(t) {
 				continue
 			}

@@ -25,6 +25,9 @@ import (
 // repair. The caller must read the reports even after an error. Open snapshots are affected too,
 // and may also lose the key that precedes a reported range.
 //
+// A damaged value stays in its blob file as garbage. Checks of this database ignore it from then
+// on. Those of a checkpoint or a restored backup may report it, and their repair loses nothing.
+//
 // RepairFiles returns ErrCorruption if the damage needs Repair, for example if a file is missing.
 func (db *DB) RepairFiles(ctx context.Context, beforeLoss func() error) error {
 	if db.readOnly {
@@ -115,6 +118,9 @@ func (r *onlineRepairer) run() error {
 		}
 	}
 	for num := range r.values {
+		if err := r.db.addRepairedBlob(num); err != nil {
+			return err
+		}
 		r.db.damage.update(num, nil)
 	}
 	return nil

@@ -52,6 +52,7 @@ const (
 	OptionsCopy             // CAMBIUM-OPTIONS: a copy of the last OPTIONS file that Cambium wrote
 	Backlog                 // CAMBIUM-BACKLOG: unsynced writes that may not be in the WAL yet
 	DroppedTail             // CAMBIUM-DROPPED-TAIL: empty; recovery may have dropped synced writes
+	Repaired                // CAMBIUM-REPAIRED: the blob files whose damaged records a repair has made garbage
 )
 
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
@@ -73,7 +74,7 @@ func BelongsToVolume(name string) bool {
 }
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current",
-	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve", "options-copy", "backlog", "dropped-tail"}
+	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve", "options-copy", "backlog", "dropped-tail", "repaired"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -117,6 +118,8 @@ func Base(t Type, num uint64) string {
 		return "CAMBIUM-LEDGER"
 	case Reserve:
 		return "CAMBIUM-RESERVE"
+	case Repaired:
+		return "CAMBIUM-REPAIRED"
 	case GarbageMap:
 		return "CAMBIUM-DEAD"
 	case CloseRecord:
@@ -177,6 +180,8 @@ func split(base string) (t Type, digits string) {
 		return WriteStats, ""
 	case "CAMBIUM-RESERVE":
 		return Reserve, ""
+	case "CAMBIUM-REPAIRED":
+		return Repaired, ""
 	case "CAMBIUM-DEAD":
 		return GarbageMap, ""
 	case "CAMBIUM-CLOSED":

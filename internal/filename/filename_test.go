@@ -34,6 +34,7 @@ var names = []struct {
 	{"LOG", InfoLog, 0},
 	{"LOG.old.1795422945", InfoLog, 1795422945},
 	{"CAMBIUM-LEDGER", WriteStats, 0},
+	{"CAMBIUM-REPAIRED", Repaired, 0},
 	{"CAMBIUM-DEAD", GarbageMap, 0},
 	{"CAMBIUM-CLOSED", CloseRecord, 0},
 	{"CAMBIUM-MIRROR", Mirror, 0},
