@@ -171,14 +171,37 @@ const (
 // CheaperInL0 returns plan, which must come from the leveled policy. But if plan would rewrite much
 // of the base level for less than one full flush, it returns a merge within L0 instead. No memtable
 // may hold a sequence number up to flushedSeq.
-func CheaperInL0(v *manifest.Version, plan *Plan, flushedSeq uint64, o Options) *Plan {
+func CheaperInL0(v *manifest.Version, plan *Plan, d Damage, flushedSeq uint64, o Options) *Plan {
 	o = o.withDefaults()
 	l0 := totalBytes(v.Levels[0])
 	base := plan.Bytes() - l0
 	if plan.Inputs[0].Level > 0 || l0 >= o.BaseBytes/int64(o.l0Trigger) || base <= max(minWastedBytes, maxBaseRatio*l0) {
 		return plan
 	}
-	return cmp.Or(planIntraL0(v, v.Levels[0], nil, flushedSeq, o), plan)
+	return cmp.Or(planIntraL0(v, v.Levels[0], d, flushedSeq, o), plan)
+}
+
+// minDeferredRatio is how many times cheaper a merge within L0 must be than the plan that it defers.
+const minDeferredRatio = 16
+
+// DeferL0 returns the work to do in place of plan, which must come from the leveled policy, between
+// a restart and the next flush. Every restart flushes early, which must not bring a large L0
+// compaction forward. L0 may therefore keep the table that has reached its trigger, and one more
+// that collects the flushes of further restarts while they are small. The result is nil if nothing
+// is due. flushedSeq is as for CheaperInL0.
+func DeferL0(v *manifest.Version, plan *Plan, d Damage, flushedSeq uint64, o Options) *Plan {
+	o = o.withDefaults()
+	if plan.Inputs[0].Level > 0 || plan.TrivialMove || plan.Bytes() <= minWastedBytes {
+		return plan
+	}
+	excess := v.Levels[0][:max(0, len(v.Levels[0])-o.l0Trigger)]
+	switch {
+	case minDeferredRatio*totalBytes(excess) > plan.Bytes():
+		return plan
+	case len(excess) < 2:
+		return nil
+	}
+	return cmp.Or(planIntraL0(v, excess, d, flushedSeq, o), plan)
 }
 
 // planIntraL0 returns a plan that merges the first few of newest, which must be a prefix of L0, or

@@ -427,9 +427,14 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 	policy := f.policyFor(version, db.tablesOnlySeq())
 	plan := policy.Pick(version, busy)
 	postponed := plan != nil && damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan)
+	deferred := false
+	if plan != nil && !postponed && f.settings.compaction == Leveled && len(damage.Tables(version)) == 0 {
+		plan = f.cheapenL0(pick, version, plan)
+		deferred = plan == nil
+	}
 	turn := version.Generation()%reclaimTurn == 0 && f.settings.compaction.runLimits().backlog(version, 0) == 0
 	// The policy may have work that is waiting for tables, which reclamation must not keep taking.
-	if postponed || turn || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
+	if postponed || deferred || turn || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
 		if plan := f.garbage.Load().Pick(version, busy); plan != nil {
 			return plan
 		}
@@ -439,9 +444,6 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		return nil
 	}
 	if plan != nil {
-		if damage == nil && f.settings.compaction == Leveled {
-			return compaction.CheaperInL0(version, plan, db.tablesOnlySeq(), f.compactionOptions())
-		}
 		return plan
 	}
 	if !rebuilding {
@@ -450,6 +452,18 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		}
 	}
 	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
+}
+
+// cheapenL0 returns a plan of the leveled policy or a cheaper substitute, or nil if the plan can
+// wait for the next flush. The caller must hold db.mu.
+func (f *Family) cheapenL0(pick *pickState, version *manifest.Version, plan *compaction.Plan) *compaction.Plan {
+	db := f.db
+	damage := db.damage.set()
+	cheaper := compaction.CheaperInL0(version, plan, damage, db.tablesOnlySeq(), f.compactionOptions())
+	if cheaper != plan || !pick.mayPostpone || db.scheduler.flushAttempts > 0 {
+		return cheaper
+	}
+	return compaction.DeferL0(version, plan, damage, db.tablesOnlySeq(), f.compactionOptions())
 }
 
 // While the policy has work, but does not delay writes, about one in reclaimTurn compactions may

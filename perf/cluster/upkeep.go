@@ -102,19 +102,7 @@ func (b *bench) provideData(ctx context.Context, dir string) error {
 	return os.Rename(loaded, dir)
 }
 
-// finishCompactions compacts the tables that the fill has left in L0. Every shutdown adds a small
-// one, so an arbitrary event would otherwise trigger that compaction and be charged for it.
 func (u *upkeepBench) finishCompactions(ctx context.Context) error {
-	const l0Trigger = 4
-	for range l0Trigger {
-		// A column family flushes only after a write.
-		if _, err := u.runStep(ctx, loadgen.Step{Op: loadgen.OpFill, Keys: linearizableEvery}); err != nil {
-			return err
-		}
-		if err := inOrder(ctx, u.servers.supervisor.StopAll, u.startAll); err != nil {
-			return err
-		}
-	}
 	_, _, err := u.awaitIdle(ctx)
 	return err
 }
