@@ -300,6 +300,7 @@ func (o *Options) tableOptions(s *familySettings, level, last int) sstable.Write
 		Compression:         compression,
 		AdaptiveCompression: s.compression == DefaultCompression && compression == block.Zstd,
 		BitsPerKey:          filterBitsPerKey,
+		ListKeys:            o.ListL0Keys && level == 0,
 		Prefix:              s.prefix,
 		MergeOperator:       operatorName(s.mergeText),
 		CreationTime:        uint64(time.Now().Unix()),

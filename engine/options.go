@@ -234,6 +234,10 @@ type Options struct {
 	// column family's compactions wait meanwhile, unless that delays writes. After that time, they
 	// move the table down, which rewrites the data below it. The default is 0.
 	RepairGrace time.Duration
+	// ListL0Keys stores a second copy of the keys in each L0 table that has at most 64 KiB of them.
+	// A repair then reports exactly the keys of a damaged block. Without the copy, it reports the
+	// block's range, which in such a table can span most of the database.
+	ListL0Keys bool
 	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
 	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but

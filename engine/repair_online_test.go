@@ -154,3 +154,23 @@ func TestRepairFilesRewritesOneReferrer(t *testing.T) {
 	require.NotEmpty(t, contentsOf(t, f.fs, path.Join("db", blob)))
 	require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
 }
+
+// The only block of a small table spans all keys, but holds just a few of them.
+func TestRepairFilesNamesKeysOfSmallTable(t *testing.T) {
+	for valueBytes, maxLost := range map[int]int{10: 41, 250: 20} {
+		f := newDamageFixture(t, engine.Leveled)
+		f.opts.RepairGrace = time.Hour
+		f.opts.ListL0Keys = true
+		f.reopen(func() {})
+		f.flush(0, 1, 200)
+		require.NoError(t, f.Compact(nil, nil))
+		require.NoError(t, f.Delete(fixtureKey(205), nil))
+		f.model[string(fixtureKey(205))] = nil
+		f.flush(0, 10, valueBytes)
+		table, _ := f.newest()
+		f.reopen(func() { flipByte(t, f.fs, table, func(int64) int64 { return int64(22 * valueBytes) }) })
+		require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
+		require.NoError(t, f.RepairFiles(t.Context(), nil))
+		require.LessOrEqual(t, f.reportedKeys(f.DB, f.opts), maxLost)
+	}
+}

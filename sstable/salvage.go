@@ -76,6 +76,9 @@ func Salvage(f vfs.File, orders ...*ikey.Order) (*Salvaged, error) {
 	if len(s.Gaps) == 0 && !s.foundAllEntries() {
 		s.Gaps = []Gap{{}}
 	}
+	if haveIndex { // a scan may have found the properties of a table inside a value
+		s.narrowGaps()
+	}
 	return s, nil
 }
 

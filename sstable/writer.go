@@ -41,6 +41,9 @@ type WriterOptions struct {
 	// may occur only once, and every sequence number must be 0. The ingesting database assigns one
 	// sequence number to all entries.
 	External bool
+	// ListKeys makes a small table store a second copy of its keys, so that Salvage can name each
+	// key of a damaged block.
+	ListKeys bool
 	// Order is the order of the user keys. The default is bytewise.
 	Order *ikey.Order
 	// Prefix, unless it is zero, selects the key prefixes that the filter holds besides the keys.
@@ -123,6 +126,7 @@ type Writer struct {
 	info      Info
 	props     Properties
 	rangeLast []byte
+	keyList   []byte // see PropertyKeys
 	prefix    []byte // last prefix in the current filter partition, or empty
 }
 
@@ -174,6 +178,9 @@ func (w *Writer) Add(key ikey.Key, value []byte) error {
 	w.filter.add(key.User)
 	if w.opts.Prefix.n > 0 {
 		w.addPrefix(key.User)
+	}
+	if w.opts.ListKeys {
+		w.listKey(key.User)
 	}
 	w.updateSeqBounds(key.Seq())
 	w.props.NumEntries++
@@ -433,6 +440,9 @@ func (w *Writer) writeTail() error {
 		if ranges, err = w.writeBlock(w.ranges.Finish(), block.None); err != nil {
 			return err
 		}
+	}
+	if w.keyList != nil {
+		w.SetUserProperty(PropertyKeys, string(w.keyList))
 	}
 	w.finishProperties()
 	props, err := w.writeBlock(w.props.encode(), block.None)

@@ -151,6 +151,9 @@ func newProperties(p sstable.Properties) Properties {
 		out.ExpiryMin, out.ExpiryMax = &lo, &hi
 	}
 	for name, v := range p.User {
+		if name == sstable.PropertyKeys {
+			v = fmt.Sprintf("(%d bytes)", len(v))
+		}
 		if out.Other == nil {
 			out.Other = map[string]string{}
 		}
