@@ -181,7 +181,7 @@ func CheaperInL0(v *manifest.Version, plan *Plan, d Damage, flushedSeq uint64, o
 	return cmp.Or(planIntraL0(v, v.Levels[0], d, flushedSeq, o), plan)
 }
 
-// minDeferredRatio is how many times cheaper a merge within L0 must be than the plan that it defers.
+// minDeferredRatio is how many times cheaper a merge within L0 must be than the deferred plan.
 const minDeferredRatio = 16
 
 // DeferL0 returns the work to do in place of plan, which must come from the leveled policy, between
