@@ -191,9 +191,10 @@ func TestCrashAfterRepair(t *testing.T) {
 	d.open()
 	first := d.refused()
 	require.Positive(t, first)
+	require.Len(t, d.guard.Lost().Records, first, "a small table names its keys")
 
 	require.NoError(t, errors.Join(d.store.compact(t.Context()), d.store.Close(), overwrite(10)(d.newest("*.sst"))))
 	d.open()
 	require.Greater(t, d.refused(), first)
-	require.Len(t, d.guard.Lost().Records, 2)
+	require.Len(t, d.guard.Lost().Records, first+1)
 }
