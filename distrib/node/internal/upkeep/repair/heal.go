@@ -81,9 +81,14 @@ func timeOf(millis int64) time.Time {
 	return time.UnixMilli(millis)
 }
 
+const healedMessage = "healed: the node serves all of its ranges again after corruption"
+
 // healLoop calls heal whenever the store is damaged. It retries less often as failures continue.
 func (s *Repairer) healLoop(ctx context.Context) {
 	const minWait, maxWait = tick / 4, 4 * tick
+	if s.opts.Corruptions > 0 && !s.StorageHealth().Damaged { // the start's quarantine has lost no key
+		s.opts.Logger.Info(healedMessage)
+	}
 	for wait := minWait; ctx.Err() == nil; {
 		if !s.StorageHealth().Damaged || s.heal(ctx, false) == nil {
 			wait = minWait
@@ -115,7 +120,7 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 		err = s.healRanges(ctx, acceptLoss)
 	}
 	if wasDamaged && !s.StorageHealth().Damaged { // damaged versions need only the quarantine
-		s.opts.Logger.Info("healed: the node serves all of its ranges again after corruption")
+		s.opts.Logger.Info(healedMessage)
 	}
 	last := h.problem.Load()
 	switch {
