@@ -172,7 +172,7 @@ func retryBackfill(ctx context.Context, limit time.Duration, step func() (done b
 			return err
 		}
 		if time.Since(start) >= limit {
-			return errorf(ErrStalled, "waited %v for compactions, or for all snapshots and transactions to end", limit)
+			return errorf(ErrStalled, "waited %v for compactions, or for all snapshots and transactions to end: close them and retry, or raise Options.MaxStall", limit)
 		}
 		if err := sleepContext(ctx, recheckInterval); err != nil {
 			return err
@@ -303,7 +303,7 @@ func (b *backfill) commit(ctx context.Context, edits familyEdits) error {
 			return false, nil
 		}
 		if db.queue.openRangeSeq > b.snap.seq { // its tombstone ends at the keys that existed then
-			return false, errorf(ErrConflict, "a concurrent range delete had an open end")
+			return false, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
 		}
 		for _, run := range b.runs { // the manifest would skip the edit of a dropped family
 			if err := run.family.usable(); err != nil {

@@ -123,8 +123,7 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 // isSmallFamily reports whether a column family takes under half of the database and a quarter of
 // its memory. Such a family is typically an index, of which each block serves many keys.
 func (db *DB) isSmallFamily(version *manifest.Version) bool {
-	memory := db.pool.budget / max(1, db.pool.databases.Load())
-	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, memory/4)
+	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, db.pool.share()/4)
 }
 
 // pacer holds one flush or compaction to a duty cycle by pausing it.

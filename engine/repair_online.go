@@ -35,7 +35,7 @@ func (db *DB) RepairFiles(ctx context.Context, beforeLoss func() error) error {
 	}
 	db.damage.repairMu.Lock()
 	defer db.damage.repairMu.Unlock()
-	if !db.addWorker() {
+	if !db.scheduler.beginWork() {
 		return ErrClosed
 	}
 	defer db.scheduler.workers.Done()
@@ -52,17 +52,6 @@ func (db *DB) RepairFiles(ctx context.Context, beforeLoss func() error) error {
 	default:
 		return fmt.Errorf("repair %s: %w", db.dir, classify(missingFile(err, "a damaged file")))
 	}
-}
-
-// addWorker makes Close wait for a call of db.scheduler.workers.Done, unless Close has begun.
-func (db *DB) addWorker() bool {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.closed.Load() {
-		return false
-	}
-	db.scheduler.workers.Add(1)
-	return true
 }
 
 // onlineRepairer holds the state of RepairFiles, which has these steps:

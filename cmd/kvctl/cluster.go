@@ -317,7 +317,7 @@ func (a *app) repairCommand() *cobra.Command {
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			var coverage repairCoverage
 			repair := func(ctx context.Context, c api.ClusterClient, node string) error {
-				n := report.of(node)
+				n := report.entryFor(node)
 				err := repairNode(ctx, c, request, n, &coverage)
 				if err != nil {
 					n.Error = client.SimplifyRPCError(err).Error()

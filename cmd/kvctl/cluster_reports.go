@@ -345,8 +345,8 @@ type repairReport struct {
 	Nodes []*nodeRepair `json:"nodes"`
 }
 
-// of returns the entry of a node, which it adds if necessary.
-func (r *repairReport) of(node string) *nodeRepair {
+// entryFor returns the entry of a node, which it adds if necessary.
+func (r *repairReport) entryFor(node string) *nodeRepair {
 	for _, n := range r.Nodes {
 		if n.Node == node {
 			return n

@@ -153,7 +153,8 @@ func (s *engineStore) repair(ctx context.Context) error {
 
 // Acknowledge implements damage.Salvager.
 func (s *engineStore) Acknowledge() error {
-	lost, parent := filepath.Join(s.dir, filename.LostDir), filepath.Join(s.dir, quarantineDir)
+	lost := filepath.Join(s.dir, filename.LostDir)
+	parent := filepath.Join(s.dir, quarantineDir)
 	reports, err := engine.RepairReports(s.dir, &s.opts)
 	if err != nil {
 		return err

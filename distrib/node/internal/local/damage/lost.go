@@ -173,20 +173,13 @@ func (t Tokens) from(token uint64) Tokens {
 	return t[sort.Search(len(t), func(i int) bool { return t[i].Last >= token }):]
 }
 
-func (t Tokens) next(token uint64) (ring.Span, bool) {
-	if t = t.from(token); len(t) == 0 {
-		return ring.Span{}, false
-	}
-	return t[0], true
-}
-
 // Has reports whether t contains token.
 func (t Tokens) Has(token uint64) bool { return t.Overlaps(token, token) }
 
 // Overlaps reports whether t contains a token from first to last, inclusive.
 func (t Tokens) Overlaps(first, last uint64) bool {
-	s, ok := t.next(first)
-	return ok && s.First <= last
+	t = t.from(first)
+	return len(t) > 0 && t[0].First <= last
 }
 
 // With returns the union of t and spans.
@@ -212,18 +205,4 @@ func (t Tokens) Within(bounds ring.Span) (part Tokens) {
 }
 
 // Without returns the tokens of t that are not in other.
-func (t Tokens) Without(other Tokens) (rest Tokens) {
-	for _, s := range t {
-		left := true
-		for _, hole := range other.Within(s) {
-			if hole.First > s.First {
-				rest = append(rest, ring.Span{First: s.First, Last: hole.First - 1})
-			}
-			s.First, left = hole.Last+1, hole.Last < s.Last
-		}
-		if left {
-			rest = append(rest, s)
-		}
-	}
-	return rest
-}
+func (t Tokens) Without(other Tokens) Tokens { return t.Keys().Without(other.Keys()).Tokens() }

@@ -73,7 +73,10 @@ func (x *Rewriter) Rewrite(span damage.Span, pages []core.Page, keep bool) (err 
 
 // correctVersions makes the index of versions match the restored records of span.
 func (x *Rewriter) correctVersions(span damage.Span) error {
-	for more := !mutants.Enabled(mutants.KeepVersionsOfLostRecords); more; {
+	if mutants.Enabled(mutants.KeepVersionsOfLostRecords) {
+		return nil
+	}
+	for more := true; more; {
 		end, _, err := x.raw.correctPage(span)
 		if err != nil {
 			return err

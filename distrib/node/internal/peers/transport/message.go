@@ -226,7 +226,8 @@ func decodeRangeHashes(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
 	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint()), Settled: d.bool()}
 	if len(d.Rest) > 0 {
-		if r.Delegate = d.Uvarint(); r.Delegate == 0 {
+		r.Delegate = d.Uvarint()
+		if r.Delegate == 0 {
 			d.Fail("the delegate is node 0")
 		}
 	}

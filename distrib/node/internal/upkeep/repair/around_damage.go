@@ -65,7 +65,7 @@ func (s *Repairer) shareLoss(ctx context.Context, owners []uint64, bounds ring.S
 	}
 	defer sched.Notify(s.healer.idle)
 	s.opts.Logger.Warn("rebuilding without the ranges that are corrupt on another replica", "ranges", len(blocked))
-	return s.refuse(ctx, blocked.Keys())
+	return s.markLost(ctx, blocked.Keys())
 }
 
 // copyRegistersAroundDamage is like rebuildAroundDamage, for the registers that one of owners has.

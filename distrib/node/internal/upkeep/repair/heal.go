@@ -139,11 +139,11 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 func (s *Repairer) quarantine(ctx context.Context) error {
 	s.opts.Logger.Error("found corruption in the store; quarantining the damaged files and restoring their ranges from other replicas")
 	s.healer.corruptions.Add(1)
-	return s.refuse(ctx, nil)
+	return s.markLost(ctx, nil)
 }
 
-// refuse makes the replica refuse the damaged keys, and those in distrust.
-func (s *Repairer) refuse(ctx context.Context, distrust damage.Keys) error {
+// markLost makes the replica refuse the damaged keys, and those in distrust.
+func (s *Repairer) markLost(ctx context.Context, distrust damage.Keys) error {
 	s.healer.epoch = 0
 	g := s.opts.Store
 	reload := func() error {
