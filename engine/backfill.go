@@ -172,7 +172,8 @@ func retryBackfill(ctx context.Context, limit time.Duration, step func() (done b
 			return err
 		}
 		if time.Since(start) >= limit {
-			return errorf(ErrStalled, "waited %v for compactions, or for all snapshots and transactions to end: close them and retry, or raise Options.MaxStall", limit)
+			return errorf(ErrStalled, "waited %v for compactions, or for all snapshots and transactions to end: "+
+				"close them and retry, or raise Options.MaxStall", limit)
 		}
 		if err := sleepContext(ctx, recheckInterval); err != nil {
 			return err
