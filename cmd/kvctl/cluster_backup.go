@@ -54,7 +54,7 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 				code: exitCorruption,
 				err:  err,
 				suggestion: "kvctl backup verify " + args[0] + " shows the intact backups, and restore selects one with --id; " +
-					"if none is, use restore --accept-loss",
+					"if none is, create a new backup or use restore --accept-loss",
 			}
 		case errors.Is(err, backup.ErrSelection):
 			return &statusError{code: exitUsage, err: err}

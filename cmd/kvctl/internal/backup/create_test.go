@@ -82,7 +82,7 @@ func TestCreateExportsFullyInDoubt(t *testing.T) {
 		"damaged chunk": func(s memStore, _ *manifest, c *chunk) {
 			s[c.name()] = nil
 			_, err := Prune(ctx, s.locked(), 1, noRetries)
-			require.NoError(t, err)
+			require.ErrorIs(t, err, ErrDamaged, "no backup is intact")
 		},
 	} {
 		store := memStore{}

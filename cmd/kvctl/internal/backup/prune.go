@@ -40,7 +40,8 @@ type Pruned struct {
 // then the chunks that no backup needs. It is safe to interrupt, and to run beside Create, Verify
 // and Prune. After an error, the result lists the backups that Prune has chosen to delete.
 //
-// If the manifest of a complete backup is damaged, Prune deletes nothing and returns ErrDamaged.
+// If the manifest of a complete backup is damaged, or no backup is intact, Prune deletes nothing
+// and returns ErrDamaged.
 func Prune(ctx context.Context, store Store, keep int, o Options) (Pruned, error) {
 	if keep < 1 {
 		return Pruned{}, fmt.Errorf("prune %s: the number of backups to keep is %d, want at least 1", store, keep)
@@ -111,6 +112,9 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 			intact[b.ClusterID]++
 		}
 		p.result.Kept = slices.Insert(p.result.Kept, 0, b.ID)
+	}
+	if len(intact) == 0 && len(p.result.Kept) > 0 {
+		return &damageError{"no backup is intact"}
 	}
 	return nil
 }
