@@ -22,6 +22,8 @@ func (t Timestamp) Millis() int64 { return int64(t >> 16) }
 type Value struct {
 	// Data is the user's value. It is nil if Deleted is set, and may be nil if the value is empty.
 	Data []byte
+	// Type says whether Data is a string or a collection. It is TypeString if Deleted is set.
+	Type Type
 	// Deleted marks a tombstone.
 	Deleted bool
 	// Dropped means that the value has expired and a node has discarded Data. A client never
