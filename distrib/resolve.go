@@ -35,13 +35,17 @@ func MaxBytes(siblings []Sibling) Value {
 // writer removed comes back if a concurrent writer kept it.
 //
 // The result expires when the last of the values does. Deletes are ignored, unless all siblings are
-// deletes, in which case SetUnion behaves like LastWriteWins.
+// deletes, in which case SetUnion behaves like LastWriteWins. A collection has no lines, so if a
+// sibling is one, SetUnion returns the latest value.
 func SetUnion(siblings []Sibling) Value {
 	var members [][]byte
 	all := Value{Data: []byte{}, Expires: -1}
 	for _, s := range siblings {
 		if s.Value.Deleted {
 			continue
+		}
+		if s.Value.Type != TypeString {
+			return LastWriteWins(slices.DeleteFunc(slices.Clone(siblings), func(s Sibling) bool { return s.Value.Deleted }))
 		}
 		if len(s.Value.Data) > 0 {
 			members = append(members, bytes.Split(bytes.TrimSuffix(s.Value.Data, []byte("\n")), []byte("\n"))...)

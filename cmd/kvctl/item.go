@@ -27,7 +27,7 @@ func acksOf(of []client.Ack) []ack {
 
 // sibling is one version of a key.
 type sibling struct {
-	inspect.Value
+	content
 	Deleted bool       `json:"deleted,omitempty"`
 	Dot     string     `json:"dot"`  // identifies the write, as NODE.ACTOR_EPOCH:COUNTER
 	Past    string     `json:"past"` // causal context of the write
@@ -40,7 +40,7 @@ func siblingOf(s distrib.Sibling) *sibling {
 	v := &sibling{Dot: s.Dot.String(), Past: s.Past.String(), Written: time.UnixMilli(int64(s.Value.Time >> 16)).UTC()}
 	v.OpID, v.Expires = formatOp(s.Op), expiryOf(s.Value)
 	if v.Deleted = s.Value.Deleted; !v.Deleted {
-		v.Value = inspect.NewValue(s.Value.Data)
+		v.content = contentOf(s.Value)
 	}
 	return v
 }
@@ -48,7 +48,9 @@ func siblingOf(s distrib.Sibling) *sibling {
 // WriteText writes the value and its version metadata on one line.
 func (s *sibling) WriteText(w io.Writer, style inspect.Style) {
 	value := "deleted"
-	if !s.Deleted {
+	if s.Type != distrib.TypeString {
+		value = s.collectionText(style)
+	} else if !s.Deleted {
 		value = "value " + style.Bytes(s.Value.Bytes())
 	}
 	fmt.Fprintf(w, "%s\tdot %s\tpast %s\twritten %s", value, s.Dot, s.Past, s.Written.Format(time.RFC3339))
@@ -61,16 +63,16 @@ func (s *sibling) WriteText(w io.Writer, style inspect.Style) {
 // item is the result of reading one key from a cluster.
 type item struct {
 	inspect.Key
-	inspect.Value            // absent unless the key has one value or a resolver picked one
-	Expires       *time.Time `json:"expires,omitempty"` // of Value, so that a load keeps it
-	Found         bool       `json:"found"`
-	Siblings      []*sibling `json:"siblings,omitempty"`
-	Context       []byte     `json:"context,omitempty"`
-	Answered      []ack      `json:"answered,omitempty"`
-	Repaired      bool       `json:"repaired,omitempty"`
-	AgeMillis     int64      `json:"age_ms,omitempty"`
-	Version       uint64     `json:"version,omitempty"`
-	Error         string     `json:"error,omitempty"` // set if this key of a batch failed
+	content              // absent unless the key has one value or a resolver picked one
+	Expires   *time.Time `json:"expires,omitempty"` // of Value, so that a load keeps it
+	Found     bool       `json:"found"`
+	Siblings  []*sibling `json:"siblings,omitempty"`
+	Context   []byte     `json:"context,omitempty"`
+	Answered  []ack      `json:"answered,omitempty"`
+	Repaired  bool       `json:"repaired,omitempty"`
+	AgeMillis int64      `json:"age_ms,omitempty"`
+	Version   uint64     `json:"version,omitempty"`
+	Error     string     `json:"error,omitempty"` // set if this key of a batch failed
 }
 
 // failedItem is an item with an Error. It omits the field found, because that is unknown.
@@ -93,13 +95,16 @@ func itemOf(i *client.Item, all bool) *item {
 	if len(i.Answered) > 0 {
 		v.Answered = acksOf(i.Answered)
 	}
+	live := i.Live()
 	if value, err := i.Value(); err == nil {
 		v.Value = inspect.NewValue(value)
-		if live := i.Live(); len(live) == 1 {
-			v.Expires = expiryOf(live[0])
-		}
+	} else if v.Found && len(live) == 1 {
+		v.content = contentOf(live[0])
 	}
-	if all || i.Resolved() || len(i.Live()) > 1 {
+	if v.Found && len(live) == 1 {
+		v.Expires = expiryOf(live[0])
+	}
+	if all || i.Resolved() || len(live) > 1 {
 		v.Siblings = siblingsOf(i)
 	}
 	return v
@@ -120,6 +125,8 @@ func (i *item) WriteText(w io.Writer, style inspect.Style) {
 		fmt.Fprintf(w, "%s\terror: %s\n", style.Bytes(i.Key.Bytes()), i.Error)
 	case !i.Found:
 		fmt.Fprintf(w, "%s\tnot found\n", style.Bytes(i.Key.Bytes()))
+	case i.Type != distrib.TypeString:
+		fmt.Fprintf(w, "%s\t%s\n", style.Bytes(i.Key.Bytes()), i.collectionText(style))
 	case !i.Value.IsAbsent():
 		sep := "\t"
 		if style.Hex {

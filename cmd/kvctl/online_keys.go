@@ -106,7 +106,8 @@ func traceFlag(f *pflag.FlagSet, to *bool) {
 func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 	live := got.Live()
 	value, err := got.Value()
-	if got.Resolved() {
+	isCollection := errors.Is(err, client.ErrWrongType)
+	if got.Resolved() && !isCollection {
 		fmt.Fprintf(a.stderr, "%d siblings were merged by the namespace's resolver; use -o json to see them all\n", len(got.Siblings))
 	}
 	if a.format != inspect.Text && !raw {
@@ -121,6 +122,11 @@ func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 		return nil
 	case err == nil:
 		return a.printValue(got.Key, value, time.Time{}, raw)
+	case isCollection && raw:
+		return &statusError{code: exitUsage, err: err, suggestion: "kvctl get " + a.keyArgs(arg)}
+	case isCollection && len(live) == 1:
+		_, err := fmt.Fprintln(a.stdout, contentOf(live[0]).collectionText(inspect.Style{Hex: a.hex}))
+		return err
 	case raw:
 		return &statusError{
 			code:       exitUsage,
@@ -349,6 +355,8 @@ func describeCurrent(i *client.Item) string {
 		return "the key has no value"
 	case len(live) > 1:
 		return fmt.Sprintf("the key has %d siblings", len(live))
+	case live[0].Type != distrib.TypeString:
+		return fmt.Sprintf("the key holds a %s", live[0].Type)
 	case len(live[0].Data) > shown:
 		return fmt.Sprintf("the current value is %q..", live[0].Data[:shown])
 	default:

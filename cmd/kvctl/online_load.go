@@ -21,7 +21,8 @@ func (a *app) onlineLoadCommand() *cobra.Command {
 	cmd := a.command("load FILE.jsonl[.zst]", "load key-value pairs from a JSON Lines file into a cluster",
 		loadFormatHelp+`Each pair overwrites its key like kvctl put, so a load can be repeated. The load slows
 down while the cluster is overloaded, and stops if writes keep failing for another
-reason for three times --timeout.`, 1,
+reason for three times --timeout. A collection has type and members in place of value, as
+kvctl scan -o jsonl prints them.`, 1,
 		func(ctx context.Context, args []string) error {
 			level, err := flags.level()
 			if err != nil {
@@ -29,6 +30,7 @@ reason for three times --timeout.`, 1,
 			}
 			return a.withClient(ctx, func(c *client.Client) error {
 				return a.withLoader(ctx, args[0], func(l *loader) error {
+					dataset.AcceptCollections(l.src, encodeCollection)
 					put := func(ctx context.Context, writes []client.Write) []client.PutResult {
 						results := c.BatchPut(ctx, writes)
 						for _, r := range results {
@@ -76,6 +78,10 @@ type loadWrite struct {
 	options client.PutOptions
 }
 
+func (w *loadWriter) optionsFor(p dataset.Pair) client.PutOptions {
+	return client.PutOptions{Level: w.level, Expires: p.Expires, Type: distrib.Type(p.Type)}
+}
+
 // store returns nil once the last pair of each key in batch has been acknowledged. The next batch
 // therefore overwrites this one.
 func (w *loadWriter) store(ctx context.Context, batch []dataset.Pair) error {
@@ -86,7 +92,7 @@ func (w *loadWriter) store(ctx context.Context, batch []dataset.Pair) error {
 	var queue []loadWrite
 	for i, p := range batch {
 		if last[string(p.Key)] == i {
-			queue = append(queue, loadWrite{p, client.PutOptions{Level: w.level, Expires: p.Expires}})
+			queue = append(queue, loadWrite{p, w.optionsFor(p)})
 		}
 	}
 	for progress := time.Now(); len(queue) > 0; {
@@ -137,7 +143,7 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 		switch {
 		case errors.Is(r.Err, client.ErrAborted), isExpired(r.Err) && !isUnknown(r.Err):
 			// No attempt has been applied, so the write can start over with a new identity.
-			p.options = client.PutOptions{Level: w.level, Expires: p.Expires}
+			p.options = w.optionsFor(p.Pair)
 		case errors.As(r.Err, &e) && e.Outcome == client.Unknown:
 			p.options.Ticket, p.options.OpID, p.options.Since = e.Ticket, e.OpID, e.Since
 			p.options.Retried = e.OpID != distrib.OpID{}

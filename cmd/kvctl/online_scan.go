@@ -22,7 +22,8 @@ func (a *app) onlineScanCommand() *cobra.Command {
 		`Prints one line per key: the escaped key, a tab and the escaped value.
 With --hex, prints both in hex, separated by a space. A key with siblings gets one line
 per sibling. kvctl load and kvctl db load can read the output of -o jsonl if every key
-has one value.
+has one value. A collection is printed as its type and its members, and only kvctl load
+can read it.
 
 In a namespace that was created with --ordered, a --prefix that includes the first slash
 selects one partition. Such a scan reads one set of replicas, lists the keys in byte order,

@@ -17,8 +17,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/collection"
 	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -61,6 +63,7 @@ func TestConsole(t *testing.T) {
 	editValues(b, api.NewKVClient(n2))
 	resolveConflict(b, api.NewKVClient(n2))
 	showHostileData(b, api.NewKVClient(n2))
+	showCollection(b, api.NewKVClient(n2))
 	watchLoad(b)
 	killAndRebalance(b, api.NewClusterClient(n2))
 }
@@ -94,6 +97,22 @@ func awaitCopies(b *browser, n1, n2, n3 string) {
 	b.t.Helper()
 	b.await(`['n1', 'n2', 'n3'].map(n => Array.from(document.querySelectorAll('[data-node=' + n + '] .value'), e => e.innerText).sort()).join('|') === %q`,
 		n1+"|"+n2+"|"+n3)
+}
+
+func showCollection(b *browser, kv api.KVClient) {
+	data, err := collection.Encode(distrib.TypeHash, []collection.Member{
+		{Name: []byte("name"), Value: []byte("<b>Ada")}, {Name: []byte("biography"), Value: []byte(strings.Repeat("x", 3000))},
+	})
+	require.NoError(b.t, err)
+	_, err = kv.Put(b.t.Context(), &api.PutRequest{Key: []byte("fields"), Value: data, Type: api.ValueType_HASH})
+	require.NoError(b.t, err)
+	inspect(b, "fields")
+	b.see("#versions", "<b>Ada")
+	b.see("#versions", "A hash with 2 members, 1 shown")
+	b.await(`document.querySelector('#write').hidden && !document.querySelector('.version .edit')`)
+	b.click(".version .expand")
+	b.see("#versions", "biography")
+	b.checkLayout("keys-collection")
 }
 
 func resolveConflict(b *browser, kv api.KVClient) {

@@ -7,6 +7,7 @@
 old=$work/old new=$repo/bin
 addresses=127.0.0.1:7800,127.0.0.2:7800,127.0.0.3:7800
 pids=()
+list='{"key": "queue", "type": "list", "members": [{"name": "first"}]}'
 
 # build_old builds the release's commands unchanged. It adds checkedload to the release's test code.
 build_old() {
@@ -23,7 +24,7 @@ build_old() {
 # node DIR N runs node nN with the kvnode in DIR.
 node() {
   exec "$1/kvnode" start --name "n$2" --dir "$work/n$2" --listen "127.0.0.$2:7800" --http "127.0.0.$2:7801" \
-    --memory 256MiB --join $addresses --bootstrap-expect 3
+    --resp "127.0.0.$2:6379" --memory 256MiB --join $addresses --bootstrap-expect 3
 }
 
 start() {
@@ -54,6 +55,15 @@ replace() {
   done
 }
 
+# recreate DIR replaces the cluster with an empty one.
+recreate() {
+  local i
+  for i in 1 2 3; do stop $i; done
+  rm -r "$work"/n{1,2,3}
+  for i in 1 2 3; do start "$1" $i; done
+  await_ready 1 2 3
+}
+
 # versions prints the cluster version, and the highest version that each node supports.
 versions() { kvctl cluster status -o json | jq -r '[.cluster_version, (.members | sort_by(.name)[].versions[-2:])] | join(" ")'; }
 
@@ -65,6 +75,20 @@ reach() {
   verify_keys
   PATH=$old:$PATH verify_keys
   say "$1: $2"
+}
+
+# refuse_collections checks that neither a new node nor an old one stores a collection.
+refuse_collections() {
+  refuses finalize-upgrade redis-cli -e hset profile name Ada
+  refuses finalize-upgrade kvctl --endpoint 127.0.0.3:7800 load - <<<"$list"
+  prints '^0$' redis-cli exists profile queue
+}
+
+verify_collections() {
+  prints '^Ada$' redis-cli -h 127.0.0.2 hget profile name
+  prints '^first$' redis-cli -h 127.0.0.3 lindex queue 0
+  prints '^hash.name=Ada$' kvctl get profile
+  refuses "holds a hash" "$old/kvctl" get profile
 }
 
 build_old
@@ -82,14 +106,19 @@ cp "$work/keys" "$work/old-keys"
 
 replace "$new" 1 2
 reach mixed "13 14 14 13"
+refuse_collections
 refuses "upgrade them first: n3" kvctl cluster finalize-upgrade
 replace "$new" 3
 reach unfinalized "13 14 14 14"
+refuse_collections
 replace "$old" 1 2 3
 reach rollback "13 13 13 13"
 replace "$new" 3 2 1
 prints . kvctl cluster finalize-upgrade
 reach finalized "14 14 14 14"
+prints '^1$' redis-cli hset profile name Ada
+prints '^loaded 1 ' kvctl load - <<<"$list"
+verify_collections
 
 within 30 prints '^cambium_cluster_version 14$' curl -fsS 127.0.0.3:7801/metrics
 stop 3
@@ -102,11 +131,14 @@ verify_keys
 say "a new backup follows the old one, and both restore into new clusters"
 prints . kvctl backup create "$work/backups"
 for prefix in old- ""; do
-  for i in 1 2 3; do stop $i; done
-  rm -r "$work"/n{1,2,3}
-  for i in 1 2 3; do start "$new" $i; done
-  await_ready 1 2 3
+  recreate "$new"
   prints . kvctl backup verify "$work/${prefix}backups"
   prints . kvctl backup restore "$work/${prefix}backups"
   verify_keys "$work/${prefix}keys"
 done
+verify_collections
+
+say "the old release does not restore a collection as a string"
+recreate "$old"
+refuses "finalize-upgrade; the cluster is unchanged" kvctl backup restore "$work/backups"
+refuses "a tombstone has a value" "$old/kvctl" backup restore "$work/backups"

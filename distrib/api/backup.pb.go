@@ -109,15 +109,18 @@ func (x *BackupRecord) GetIndexedBytes() int64 {
 type BackupSibling struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The position among the key's siblings, from 1. Import may receive them in separate requests.
-	Number  uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Value   []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Deleted bool   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Value  []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// A tombstone, if type is STRING. It is also set for every collection. Nodes of 0.2.0 ignore type,
+	// but refuse a tombstone with a value, so they cannot restore a collection as a string.
+	Deleted bool `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// In milliseconds since the Unix epoch, or 0 if the value never expires.
 	ExpiresMs int64 `protobuf:"varint,4,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	// The hybrid logical clock at the time of the write.
 	Time uint64 `protobuf:"fixed64,5,opt,name=time,proto3" json:"time,omitempty"`
 	// 16 bytes, or empty if the write had no operation ID.
-	OpId          []byte `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	OpId          []byte    `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	Type          ValueType `protobuf:"varint,7,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -192,6 +195,13 @@ func (x *BackupSibling) GetOpId() []byte {
 		return x.OpId
 	}
 	return nil
+}
+
+func (x *BackupSibling) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
 }
 
 // BackupChunk is the content of one data object of a backup. The records are ordered as in
@@ -919,9 +929,11 @@ type BeginRestoreResponse struct {
 	Shards []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	// Distinguishes the restore from a cancelled one of the same backup. It is 0 after a dry run that
 	// finds no restore in progress.
-	RestoreId     uint64 `protobuf:"varint,3,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RestoreId uint64 `protobuf:"varint,3,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
+	// The cluster version allows collections.
+	AcceptsCollections bool `protobuf:"varint,4,opt,name=accepts_collections,json=acceptsCollections,proto3" json:"accepts_collections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *BeginRestoreResponse) Reset() {
@@ -973,6 +985,13 @@ func (x *BeginRestoreResponse) GetRestoreId() uint64 {
 		return x.RestoreId
 	}
 	return 0
+}
+
+func (x *BeginRestoreResponse) GetAcceptsCollections() bool {
+	if x != nil {
+		return x.AcceptsCollections
+	}
+	return false
 }
 
 type ImportRequest struct {
@@ -1184,13 +1203,13 @@ var File_cambium_v1_backup_proto protoreflect.FileDescriptor
 const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17cambium/v1/backup.proto\x12\n" +
-	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"\xc2\x01\n" +
+	"cambium.v1\x1a\x18cambium/v1/cluster.proto\x1a\x13cambium/v1/kv.proto\"\xc2\x01\n" +
 	"\fBackupRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x125\n" +
 	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblings\x12\x1c\n" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12 \n" +
 	"\vfingerprint\x18\x05 \x01(\x06R\vfingerprint\x12#\n" +
-	"\rindexed_bytes\x18\x06 \x01(\x03R\findexedBytesJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
+	"\rindexed_bytes\x18\x06 \x01(\x03R\findexedBytesJ\x04\b\x03\x10\x04\"\xca\x01\n" +
 	"\rBackupSibling\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
@@ -1198,7 +1217,8 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\x04 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04time\x18\x05 \x01(\x06R\x04time\x12\x13\n" +
-	"\x05op_id\x18\x06 \x01(\fR\x04opId\"A\n" +
+	"\x05op_id\x18\x06 \x01(\fR\x04opId\x12)\n" +
+	"\x04type\x18\a \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\"A\n" +
 	"\vBackupChunk\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\"5\n" +
 	"\x0ePrepareRequest\x12#\n" +
@@ -1260,12 +1280,13 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\x06end_ms\x18\x04 \x01(\x03R\x05endMs\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x1c\n" +
 	"\tselection\x18\x06 \x01(\tR\tselection\x12%\n" +
-	"\x0einto_namespace\x18\a \x01(\bR\rintoNamespace\"g\n" +
+	"\x0einto_namespace\x18\a \x01(\bR\rintoNamespace\"\x98\x01\n" +
 	"\x14BeginRestoreResponse\x12\x18\n" +
 	"\aresumed\x18\x01 \x01(\bR\aresumed\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12\x1d\n" +
 	"\n" +
-	"restore_id\x18\x03 \x01(\x04R\trestoreId\"\x7f\n" +
+	"restore_id\x18\x03 \x01(\x04R\trestoreId\x12/\n" +
+	"\x13accepts_collections\x18\x04 \x01(\bR\x12acceptsCollections\"\x7f\n" +
 	"\rImportRequest\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x122\n" +
 	"\arecords\x18\x02 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x1d\n" +
@@ -1319,34 +1340,36 @@ var file_cambium_v1_backup_proto_goTypes = []any{
 	(*ImportResponse)(nil),         // 14: cambium.v1.ImportResponse
 	(*AdvanceRestoreRequest)(nil),  // 15: cambium.v1.AdvanceRestoreRequest
 	(*AdvanceRestoreResponse)(nil), // 16: cambium.v1.AdvanceRestoreResponse
-	(*Namespace)(nil),              // 17: cambium.v1.Namespace
+	(ValueType)(0),                 // 17: cambium.v1.ValueType
+	(*Namespace)(nil),              // 18: cambium.v1.Namespace
 }
 var file_cambium_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: cambium.v1.BackupRecord.siblings:type_name -> cambium.v1.BackupSibling
-	0,  // 1: cambium.v1.BackupChunk.records:type_name -> cambium.v1.BackupRecord
-	17, // 2: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
-	0,  // 3: cambium.v1.ExportResponse.records:type_name -> cambium.v1.BackupRecord
-	17, // 4: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
-	0,  // 5: cambium.v1.ImportRequest.records:type_name -> cambium.v1.BackupRecord
-	3,  // 6: cambium.v1.Backup.Prepare:input_type -> cambium.v1.PrepareRequest
-	5,  // 7: cambium.v1.Backup.Export:input_type -> cambium.v1.ExportRequest
-	7,  // 8: cambium.v1.Backup.Hash:input_type -> cambium.v1.HashRequest
-	9,  // 9: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
-	11, // 10: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
-	13, // 11: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
-	15, // 12: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
-	4,  // 13: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
-	6,  // 14: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
-	8,  // 15: cambium.v1.Backup.Hash:output_type -> cambium.v1.HashResponse
-	10, // 16: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
-	12, // 17: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
-	14, // 18: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
-	16, // 19: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
-	13, // [13:20] is the sub-list for method output_type
-	6,  // [6:13] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	17, // 1: cambium.v1.BackupSibling.type:type_name -> cambium.v1.ValueType
+	0,  // 2: cambium.v1.BackupChunk.records:type_name -> cambium.v1.BackupRecord
+	18, // 3: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
+	0,  // 4: cambium.v1.ExportResponse.records:type_name -> cambium.v1.BackupRecord
+	18, // 5: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
+	0,  // 6: cambium.v1.ImportRequest.records:type_name -> cambium.v1.BackupRecord
+	3,  // 7: cambium.v1.Backup.Prepare:input_type -> cambium.v1.PrepareRequest
+	5,  // 8: cambium.v1.Backup.Export:input_type -> cambium.v1.ExportRequest
+	7,  // 9: cambium.v1.Backup.Hash:input_type -> cambium.v1.HashRequest
+	9,  // 10: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
+	11, // 11: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
+	13, // 12: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
+	15, // 13: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
+	4,  // 14: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
+	6,  // 15: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
+	8,  // 16: cambium.v1.Backup.Hash:output_type -> cambium.v1.HashResponse
+	10, // 17: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
+	12, // 18: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
+	14, // 19: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
+	16, // 20: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
+	14, // [14:21] is the sub-list for method output_type
+	7,  // [7:14] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_backup_proto_init() }
@@ -1355,6 +1378,7 @@ func file_cambium_v1_backup_proto_init() {
 		return
 	}
 	file_cambium_v1_cluster_proto_init()
+	file_cambium_v1_kv_proto_init()
 	file_cambium_v1_backup_proto_msgTypes[4].OneofWrappers = []any{}
 	file_cambium_v1_backup_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}

@@ -961,9 +961,11 @@ type RingResponse struct {
 	// clock. See PutRequest.since.
 	TimeMs int64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The name of the node that responds. Release 0.2.0 leaves it empty.
-	Node          string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Node string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
+	// The version of the stored formats. Release 0.2.0 leaves it 0.
+	ClusterVersion uint32 `protobuf:"varint,11,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RingResponse) Reset() {
@@ -1064,6 +1066,13 @@ func (x *RingResponse) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *RingResponse) GetClusterVersion() uint32 {
+	if x != nil {
+		return x.ClusterVersion
+	}
+	return 0
 }
 
 // Namespace is a named key space with its own settings. The token of a key in a namespace is that
@@ -3128,7 +3137,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\vincarnation\x18\a \x01(\x04R\vincarnation\".\n" +
 	"\vRingRequest\x12\x1f\n" +
 	"\vknown_epoch\x18\x01 \x01(\x04R\n" +
-	"knownEpoch\"\xc7\x02\n" +
+	"knownEpoch\"\xf0\x02\n" +
 	"\fRingResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -3143,7 +3152,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"namespaces\x12\x17\n" +
 	"\atime_ms\x18\t \x01(\x03R\x06timeMs\x12\x12\n" +
 	"\x04node\x18\n" +
-	" \x01(\tR\x04node\"\x8f\x01\n" +
+	" \x01(\tR\x04node\x12'\n" +
+	"\x0fcluster_version\x18\v \x01(\rR\x0eclusterVersion\"\x8f\x01\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bresolver\x18\x02 \x01(\tR\bresolver\x12\x18\n" +

@@ -110,6 +110,64 @@ func (Consistency) EnumDescriptor() ([]byte, []int) {
 	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{0}
 }
 
+// ValueType says how to interpret the bytes of a value. Every type but STRING is a collection. The
+// Go package distrib/collection documents their encoding.
+type ValueType int32
+
+const (
+	// Arbitrary bytes.
+	ValueType_STRING     ValueType = 0
+	ValueType_HASH       ValueType = 1
+	ValueType_SET        ValueType = 2
+	ValueType_SORTED_SET ValueType = 3
+	ValueType_LIST       ValueType = 4
+)
+
+// Enum value maps for ValueType.
+var (
+	ValueType_name = map[int32]string{
+		0: "STRING",
+		1: "HASH",
+		2: "SET",
+		3: "SORTED_SET",
+		4: "LIST",
+	}
+	ValueType_value = map[string]int32{
+		"STRING":     0,
+		"HASH":       1,
+		"SET":        2,
+		"SORTED_SET": 3,
+		"LIST":       4,
+	}
+)
+
+func (x ValueType) Enum() *ValueType {
+	p := new(ValueType)
+	*p = x
+	return p
+}
+
+func (x ValueType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ValueType) Descriptor() protoreflect.EnumDescriptor {
+	return file_cambium_v1_kv_proto_enumTypes[1].Descriptor()
+}
+
+func (ValueType) Type() protoreflect.EnumType {
+	return &file_cambium_v1_kv_proto_enumTypes[1]
+}
+
+func (x ValueType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ValueType.Descriptor instead.
+func (ValueType) EnumDescriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{1}
+}
+
 // Mismatch is the reason why a swap was not applied.
 type CompareAndSwapResponse_Mismatch int32
 
@@ -147,11 +205,11 @@ func (x CompareAndSwapResponse_Mismatch) String() string {
 }
 
 func (CompareAndSwapResponse_Mismatch) Descriptor() protoreflect.EnumDescriptor {
-	return file_cambium_v1_kv_proto_enumTypes[1].Descriptor()
+	return file_cambium_v1_kv_proto_enumTypes[2].Descriptor()
 }
 
 func (CompareAndSwapResponse_Mismatch) Type() protoreflect.EnumType {
-	return &file_cambium_v1_kv_proto_enumTypes[1]
+	return &file_cambium_v1_kv_proto_enumTypes[2]
 }
 
 func (x CompareAndSwapResponse_Mismatch) Number() protoreflect.EnumNumber {
@@ -202,11 +260,11 @@ func (x OpStatusResponse_Status) String() string {
 }
 
 func (OpStatusResponse_Status) Descriptor() protoreflect.EnumDescriptor {
-	return file_cambium_v1_kv_proto_enumTypes[2].Descriptor()
+	return file_cambium_v1_kv_proto_enumTypes[3].Descriptor()
 }
 
 func (OpStatusResponse_Status) Type() protoreflect.EnumType {
-	return &file_cambium_v1_kv_proto_enumTypes[2]
+	return &file_cambium_v1_kv_proto_enumTypes[3]
 }
 
 func (x OpStatusResponse_Status) Number() protoreflect.EnumNumber {
@@ -253,11 +311,11 @@ func (x Failure_Outcome) String() string {
 }
 
 func (Failure_Outcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_cambium_v1_kv_proto_enumTypes[3].Descriptor()
+	return file_cambium_v1_kv_proto_enumTypes[4].Descriptor()
 }
 
 func (Failure_Outcome) Type() protoreflect.EnumType {
-	return &file_cambium_v1_kv_proto_enumTypes[3]
+	return &file_cambium_v1_kv_proto_enumTypes[4]
 }
 
 func (x Failure_Outcome) Number() protoreflect.EnumNumber {
@@ -542,7 +600,9 @@ type Sibling struct {
 	// several siblings.
 	Past []*ClockEntry `protobuf:"bytes,6,rep,name=past,proto3" json:"past,omitempty"`
 	// The ID of the linearizable write that created this version. It is empty for any other write.
-	OpId          []byte `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	OpId []byte `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	// STRING for a tombstone.
+	Type          ValueType `protobuf:"varint,8,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -626,6 +686,13 @@ func (x *Sibling) GetOpId() []byte {
 	return nil
 }
 
+func (x *Sibling) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
+}
+
 // Ack identifies a node whose response counted towards a quorum.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -703,9 +770,12 @@ type GetRequest struct {
 	// write. Release 0.2.0 ignores this field.
 	OmitValues bool `protobuf:"varint,7,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
-	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The client checks Sibling.type. Otherwise a request whose response would hold the bytes of a
+	// collection fails with INVALID_ARGUMENT, so that no client mistakes them for a string.
+	AcceptCollections bool `protobuf:"varint,8,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GetRequest) Reset() {
@@ -792,6 +862,13 @@ func (x *GetRequest) GetNamespace() string {
 		return x.Namespace
 	}
 	return ""
+}
+
+func (x *GetRequest) GetAcceptCollections() bool {
+	if x != nil {
+		return x.AcceptCollections
+	}
+	return false
 }
 
 type GetResponse struct {
@@ -926,10 +1003,12 @@ type ReserveRequest struct {
 	Context []byte `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
 	// The lifetime starts with the reservation.
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// The ticket is for a Delete. ttl_ms and expires_ms must then be 0.
-	Delete        bool   `protobuf:"varint,6,opt,name=delete,proto3" json:"delete,omitempty"`
-	ExpiresMs     int64  `protobuf:"varint,9,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The ticket is for a Delete. type, ttl_ms and expires_ms must then be 0.
+	Delete    bool   `protobuf:"varint,6,opt,name=delete,proto3" json:"delete,omitempty"`
+	ExpiresMs int64  `protobuf:"varint,9,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The Put must have the same type.
+	Type          ValueType `protobuf:"varint,11,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1020,6 +1099,13 @@ func (x *ReserveRequest) GetNamespace() string {
 	return ""
 }
 
+func (x *ReserveRequest) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
+}
+
 type ReserveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An opaque token that fixes the write's dot, timestamp and expiry time, and the versions that it
@@ -1105,9 +1191,14 @@ type PutRequest struct {
 	// expires_ms, which it already fixes.
 	Ticket []byte `protobuf:"bytes,10,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// As in GetRequest.
-	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The type of value. The node validates a collection, and refuses it before cluster version 14.
+	// A node of release 0.2.0 would store a string, so check RingResponse.cluster_version first.
+	Type ValueType `protobuf:"varint,11,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
+	// As in GetRequest, for Failure.current.
+	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *PutRequest) Reset() {
@@ -1217,6 +1308,20 @@ func (x *PutRequest) GetNamespace() string {
 	return ""
 }
 
+func (x *PutRequest) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
+}
+
+func (x *PutRequest) GetAcceptCollections() bool {
+	if x != nil {
+		return x.AcceptCollections
+	}
+	return false
+}
+
 type PutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Covers this write and the versions that it replaced. Pass it to the next write of the key to
@@ -1312,17 +1417,18 @@ func (x *PutResponse) GetVersion() uint64 {
 
 // The fields of DeleteRequest have the same meaning as those of PutRequest.
 type DeleteRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Level         *Level                 `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"`
-	Context       []byte                 `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"`
-	OpId          []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	Retried       bool                   `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`
-	Since         uint64                 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
-	Ticket        []byte                 `protobuf:"bytes,7,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	Namespace     string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Key               []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Level             *Level                 `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"`
+	Context           []byte                 `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"`
+	OpId              []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	Retried           bool                   `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`
+	Since             uint64                 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
+	Ticket            []byte                 `protobuf:"bytes,7,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Namespace         string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	AcceptCollections bool                   `protobuf:"varint,8,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
@@ -1411,11 +1517,18 @@ func (x *DeleteRequest) GetNamespace() string {
 	return ""
 }
 
+func (x *DeleteRequest) GetAcceptCollections() bool {
+	if x != nil {
+		return x.AcceptCollections
+	}
+	return false
+}
+
 type CompareAndSwapRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Delete the key. value, ttl_ms and expires_ms must then be unset.
+	// Delete the key. value, type, ttl_ms and expires_ms must then be unset.
 	Delete bool `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"`
 	// As in PutRequest.
 	TtlMs uint64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -1453,11 +1566,18 @@ type CompareAndSwapRequest struct {
 	// As in GetRequest.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Identifies the request of a client that computes the value or the condition again in each
-	// attempt with the same op_id. If it is set, the node compares it instead of those two fields to
-	// tell a retry from a different write.
+	// attempt with the same op_id. If it is set, the node compares it instead of those two and their
+	// types, to tell a retry from a different write.
 	RequestDigest []byte `protobuf:"bytes,17,opt,name=request_digest,json=requestDigest,proto3" json:"request_digest,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// As in PutRequest.
+	Type ValueType `protobuf:"varint,18,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
+	// The type of expect_value, which must match too. It must be unset with any other condition.
+	ExpectType ValueType `protobuf:"varint,19,opt,name=expect_type,json=expectType,proto3,enum=cambium.v1.ValueType" json:"expect_type,omitempty"`
+	// As in GetRequest, except that an applied swap still succeeds. Its field current then has only
+	// the version, and a context that covers nothing.
+	AcceptCollections bool `protobuf:"varint,20,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CompareAndSwapRequest) Reset() {
@@ -1624,6 +1744,27 @@ func (x *CompareAndSwapRequest) GetRequestDigest() []byte {
 		return x.RequestDigest
 	}
 	return nil
+}
+
+func (x *CompareAndSwapRequest) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
+}
+
+func (x *CompareAndSwapRequest) GetExpectType() ValueType {
+	if x != nil {
+		return x.ExpectType
+	}
+	return ValueType_STRING
+}
+
+func (x *CompareAndSwapRequest) GetAcceptCollections() bool {
+	if x != nil {
+		return x.AcceptCollections
+	}
+	return false
 }
 
 type isCompareAndSwapRequest_Expect interface {
@@ -1948,9 +2089,11 @@ type ScanRequest struct {
 	// this field.
 	KnownTags []uint64 `protobuf:"fixed64,11,rep,packed,name=known_tags,json=knownTags,proto3" json:"known_tags,omitempty"`
 	// Return only the keys of this namespace. If it is empty, return the keys outside any namespace.
-	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// As in GetRequest. A scan with keys_only does not need it.
+	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
@@ -2067,6 +2210,13 @@ func (x *ScanRequest) GetNamespace() string {
 	return ""
 }
 
+func (x *ScanRequest) GetAcceptCollections() bool {
+	if x != nil {
+		return x.AcceptCollections
+	}
+	return false
+}
+
 type ScanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// May be empty while the node skips keys that do not match. The scan continues. The entries of
@@ -2130,7 +2280,10 @@ type ScanEntry struct {
 	Context  []byte                 `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
 	// If not 0, the entry has the tag at this position of ScanRequest.known_tags, counted from 1. The
 	// other fields are then not set.
-	Known         uint32 `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
+	Known uint32 `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
+	// The type of the live sibling with the latest time, or of the last such sibling. It is also set
+	// with keys_only.
+	Type          ValueType `protobuf:"varint,6,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2198,6 +2351,13 @@ func (x *ScanEntry) GetKnown() uint32 {
 		return x.Known
 	}
 	return 0
+}
+
+func (x *ScanEntry) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
 }
 
 type WatchRequest struct {
@@ -3018,7 +3178,7 @@ type Failure struct {
 	//   - TICKET_EXPIRED: the ticket predates a round of tombstone reaping or a change of replicas.
 	//     Reserve again only if no earlier request with the ticket can have been applied.
 	//   - TOO_LARGE: the response, or the siblings in a linearizable operation, exceed a size limit.
-	//   - INVALID_ARGUMENT: the request is malformed.
+	//   - INVALID_ARGUMENT: the request is malformed, or needs accept_collections.
 	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.
 	//
 	// Linearizable writes can also fail with:
@@ -3227,7 +3387,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06beyond\x18\x04 \x03(\v2\x18.cambium.v1.CounterRangeR\x06beyond\"8\n" +
 	"\fCounterRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\x04R\x04last\"\xd0\x01\n" +
+	"\x04last\x18\x02 \x01(\x04R\x04last\"\xfb\x01\n" +
 	"\aSibling\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1d\n" +
@@ -3236,10 +3396,11 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x04time\x18\x04 \x01(\x04R\x04time\x12!\n" +
 	"\x03dot\x18\x05 \x01(\v2\x0f.cambium.v1.DotR\x03dot\x12*\n" +
 	"\x04past\x18\x06 \x03(\v2\x16.cambium.v1.ClockEntryR\x04past\x12\x13\n" +
-	"\x05op_id\x18\a \x01(\fR\x04opId\"<\n" +
+	"\x05op_id\x18\a \x01(\fR\x04opId\x12)\n" +
+	"\x04type\x18\b \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\"<\n" +
 	"\x03Ack\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12!\n" +
-	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\x82\x02\n" +
+	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\xb1\x02\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
@@ -3250,7 +3411,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06spread\x18\x06 \x01(\rR\x06spread\x12\x1f\n" +
 	"\vomit_values\x18\a \x01(\bR\n" +
 	"omitValues\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x99\x02\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12-\n" +
+	"\x12accept_collections\x18\b \x01(\bR\x11acceptCollections\"\x99\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
 	"\acontext\x18\x02 \x01(\fR\acontext\x12+\n" +
@@ -3260,7 +3422,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\x04R\aversion\x12\x15\n" +
 	"\x06age_ms\x18\t \x01(\rR\x05ageMs\x12#\n" +
 	"\rread_replicas\x18\n" +
-	" \x01(\rR\freadReplicas\"\xf4\x01\n" +
+	" \x01(\rR\freadReplicas\"\x9f\x02\n" +
 	"\x0eReserveRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12!\n" +
 	"\fvalue_sha256\x18\x02 \x01(\fR\vvalueSha256\x12'\n" +
@@ -3270,9 +3432,10 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06delete\x18\x06 \x01(\bR\x06delete\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\")\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12)\n" +
+	"\x04type\x18\v \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\")\n" +
 	"\x0fReserveResponse\x12\x16\n" +
-	"\x06ticket\x18\x01 \x01(\fR\x06ticket\"\xa8\x02\n" +
+	"\x06ticket\x18\x01 \x01(\fR\x06ticket\"\x82\x03\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -3287,14 +3450,16 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x16\n" +
 	"\x06ticket\x18\n" +
 	" \x01(\fR\x06ticket\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xca\x01\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12)\n" +
+	"\x04type\x18\v \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\x12-\n" +
+	"\x12accept_collections\x18\f \x01(\bR\x11acceptCollections\"\xca\x01\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\acontext\x18\x01 \x01(\fR\acontext\x12\x1a\n" +
 	"\bsiblings\x18\x02 \x01(\rR\bsiblings\x123\n" +
 	"\facknowledged\x18\x03 \x03(\v2\x0f.cambium.v1.AckR\facknowledged\x12\x13\n" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12!\n" +
 	"\x03dot\x18\x05 \x01(\v2\x0f.cambium.v1.DotR\x03dot\x12\x18\n" +
-	"\aversion\x18\a \x01(\x04R\aversion\"\xdf\x01\n" +
+	"\aversion\x18\a \x01(\x04R\aversion\"\x8e\x02\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x18\n" +
@@ -3303,7 +3468,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x16\n" +
 	"\x06ticket\x18\a \x01(\fR\x06ticket\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xa7\x04\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12-\n" +
+	"\x12accept_collections\x18\b \x01(\bR\x11acceptCollections\"\xb9\x05\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3323,7 +3489,11 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"expires_ms\x18\r \x01(\x03R\texpiresMs\x12\x18\n" +
 	"\aattempt\x18\x0e \x01(\rR\aattempt\x12\x1c\n" +
 	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12%\n" +
-	"\x0erequest_digest\x18\x11 \x01(\fR\rrequestDigestB\b\n" +
+	"\x0erequest_digest\x18\x11 \x01(\fR\rrequestDigest\x12)\n" +
+	"\x04type\x18\x12 \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\x126\n" +
+	"\vexpect_type\x18\x13 \x01(\x0e2\x15.cambium.v1.ValueTypeR\n" +
+	"expectType\x12-\n" +
+	"\x12accept_collections\x18\x14 \x01(\bR\x11acceptCollectionsB\b\n" +
 	"\x06expect\"\xf5\x01\n" +
 	"\x16CompareAndSwapResponse\x12\x18\n" +
 	"\aswapped\x18\x01 \x01(\bR\aswapped\x121\n" +
@@ -3341,7 +3511,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x0fBatchPutRequest\x12*\n" +
 	"\x04puts\x18\x01 \x03(\v2\x16.cambium.v1.PutRequestR\x04puts\"I\n" +
 	"\x10BatchPutResponse\x125\n" +
-	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xc0\x02\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xef\x02\n" +
 	"\vScanRequest\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\x12'\n" +
@@ -3356,16 +3526,18 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	" \x01(\bR\areverse\x12\x1d\n" +
 	"\n" +
 	"known_tags\x18\v \x03(\x06R\tknownTags\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"[\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12-\n" +
+	"\x12accept_collections\x18\f \x01(\bR\x11acceptCollections\"[\n" +
 	"\fScanResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\x06R\bposition\"\x94\x01\n" +
+	"\bposition\x18\x02 \x01(\x06R\bposition\"\xbf\x01\n" +
 	"\tScanEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +
 	"\bsiblings\x18\x03 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
 	"\acontext\x18\x04 \x01(\fR\acontext\x12\x14\n" +
-	"\x05known\x18\x05 \x01(\rR\x05known\"\xb9\x01\n" +
+	"\x05known\x18\x05 \x01(\rR\x05known\x12)\n" +
+	"\x04type\x18\x06 \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\"\xb9\x01\n" +
 	"\fWatchRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
@@ -3449,7 +3621,15 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x06QUORUM\x10\x02\x12\a\n" +
 	"\x03ALL\x10\x03\x12\x10\n" +
-	"\fLINEARIZABLE\x10\x042\xeb\x05\n" +
+	"\fLINEARIZABLE\x10\x04*D\n" +
+	"\tValueType\x12\n" +
+	"\n" +
+	"\x06STRING\x10\x00\x12\b\n" +
+	"\x04HASH\x10\x01\x12\a\n" +
+	"\x03SET\x10\x02\x12\x0e\n" +
+	"\n" +
+	"SORTED_SET\x10\x03\x12\b\n" +
+	"\x04LIST\x10\x042\xeb\x05\n" +
 	"\x02KV\x126\n" +
 	"\x03Get\x12\x16.cambium.v1.GetRequest\x1a\x17.cambium.v1.GetResponse\x12B\n" +
 	"\aReserve\x12\x1a.cambium.v1.ReserveRequest\x1a\x1b.cambium.v1.ReserveResponse\x126\n" +
@@ -3475,119 +3655,126 @@ func file_cambium_v1_kv_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_kv_proto_rawDescData
 }
 
-var file_cambium_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_cambium_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_cambium_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                     // 0: cambium.v1.Consistency
-	(CompareAndSwapResponse_Mismatch)(0), // 1: cambium.v1.CompareAndSwapResponse.Mismatch
-	(OpStatusResponse_Status)(0),         // 2: cambium.v1.OpStatusResponse.Status
-	(Failure_Outcome)(0),                 // 3: cambium.v1.Failure.Outcome
-	(*Level)(nil),                        // 4: cambium.v1.Level
-	(*Dot)(nil),                          // 5: cambium.v1.Dot
-	(*ClockEntry)(nil),                   // 6: cambium.v1.ClockEntry
-	(*CounterRange)(nil),                 // 7: cambium.v1.CounterRange
-	(*Sibling)(nil),                      // 8: cambium.v1.Sibling
-	(*Ack)(nil),                          // 9: cambium.v1.Ack
-	(*GetRequest)(nil),                   // 10: cambium.v1.GetRequest
-	(*GetResponse)(nil),                  // 11: cambium.v1.GetResponse
-	(*ReserveRequest)(nil),               // 12: cambium.v1.ReserveRequest
-	(*ReserveResponse)(nil),              // 13: cambium.v1.ReserveResponse
-	(*PutRequest)(nil),                   // 14: cambium.v1.PutRequest
-	(*PutResponse)(nil),                  // 15: cambium.v1.PutResponse
-	(*DeleteRequest)(nil),                // 16: cambium.v1.DeleteRequest
-	(*CompareAndSwapRequest)(nil),        // 17: cambium.v1.CompareAndSwapRequest
-	(*CompareAndSwapResponse)(nil),       // 18: cambium.v1.CompareAndSwapResponse
-	(*BatchGetRequest)(nil),              // 19: cambium.v1.BatchGetRequest
-	(*BatchGetResponse)(nil),             // 20: cambium.v1.BatchGetResponse
-	(*BatchPutRequest)(nil),              // 21: cambium.v1.BatchPutRequest
-	(*BatchPutResponse)(nil),             // 22: cambium.v1.BatchPutResponse
-	(*ScanRequest)(nil),                  // 23: cambium.v1.ScanRequest
-	(*ScanResponse)(nil),                 // 24: cambium.v1.ScanResponse
-	(*ScanEntry)(nil),                    // 25: cambium.v1.ScanEntry
-	(*WatchRequest)(nil),                 // 26: cambium.v1.WatchRequest
-	(*WatchResponse)(nil),                // 27: cambium.v1.WatchResponse
-	(*OpStatusRequest)(nil),              // 28: cambium.v1.OpStatusRequest
-	(*OpStatusResponse)(nil),             // 29: cambium.v1.OpStatusResponse
-	(*SessionRequest)(nil),               // 30: cambium.v1.SessionRequest
-	(*SessionBatch)(nil),                 // 31: cambium.v1.SessionBatch
-	(*SessionResponse)(nil),              // 32: cambium.v1.SessionResponse
-	(*SessionResponses)(nil),             // 33: cambium.v1.SessionResponses
-	(*Chunk)(nil),                        // 34: cambium.v1.Chunk
-	(*Failure)(nil),                      // 35: cambium.v1.Failure
-	(*ReplicaState)(nil),                 // 36: cambium.v1.ReplicaState
+	(ValueType)(0),                       // 1: cambium.v1.ValueType
+	(CompareAndSwapResponse_Mismatch)(0), // 2: cambium.v1.CompareAndSwapResponse.Mismatch
+	(OpStatusResponse_Status)(0),         // 3: cambium.v1.OpStatusResponse.Status
+	(Failure_Outcome)(0),                 // 4: cambium.v1.Failure.Outcome
+	(*Level)(nil),                        // 5: cambium.v1.Level
+	(*Dot)(nil),                          // 6: cambium.v1.Dot
+	(*ClockEntry)(nil),                   // 7: cambium.v1.ClockEntry
+	(*CounterRange)(nil),                 // 8: cambium.v1.CounterRange
+	(*Sibling)(nil),                      // 9: cambium.v1.Sibling
+	(*Ack)(nil),                          // 10: cambium.v1.Ack
+	(*GetRequest)(nil),                   // 11: cambium.v1.GetRequest
+	(*GetResponse)(nil),                  // 12: cambium.v1.GetResponse
+	(*ReserveRequest)(nil),               // 13: cambium.v1.ReserveRequest
+	(*ReserveResponse)(nil),              // 14: cambium.v1.ReserveResponse
+	(*PutRequest)(nil),                   // 15: cambium.v1.PutRequest
+	(*PutResponse)(nil),                  // 16: cambium.v1.PutResponse
+	(*DeleteRequest)(nil),                // 17: cambium.v1.DeleteRequest
+	(*CompareAndSwapRequest)(nil),        // 18: cambium.v1.CompareAndSwapRequest
+	(*CompareAndSwapResponse)(nil),       // 19: cambium.v1.CompareAndSwapResponse
+	(*BatchGetRequest)(nil),              // 20: cambium.v1.BatchGetRequest
+	(*BatchGetResponse)(nil),             // 21: cambium.v1.BatchGetResponse
+	(*BatchPutRequest)(nil),              // 22: cambium.v1.BatchPutRequest
+	(*BatchPutResponse)(nil),             // 23: cambium.v1.BatchPutResponse
+	(*ScanRequest)(nil),                  // 24: cambium.v1.ScanRequest
+	(*ScanResponse)(nil),                 // 25: cambium.v1.ScanResponse
+	(*ScanEntry)(nil),                    // 26: cambium.v1.ScanEntry
+	(*WatchRequest)(nil),                 // 27: cambium.v1.WatchRequest
+	(*WatchResponse)(nil),                // 28: cambium.v1.WatchResponse
+	(*OpStatusRequest)(nil),              // 29: cambium.v1.OpStatusRequest
+	(*OpStatusResponse)(nil),             // 30: cambium.v1.OpStatusResponse
+	(*SessionRequest)(nil),               // 31: cambium.v1.SessionRequest
+	(*SessionBatch)(nil),                 // 32: cambium.v1.SessionBatch
+	(*SessionResponse)(nil),              // 33: cambium.v1.SessionResponse
+	(*SessionResponses)(nil),             // 34: cambium.v1.SessionResponses
+	(*Chunk)(nil),                        // 35: cambium.v1.Chunk
+	(*Failure)(nil),                      // 36: cambium.v1.Failure
+	(*ReplicaState)(nil),                 // 37: cambium.v1.ReplicaState
 }
 var file_cambium_v1_kv_proto_depIdxs = []int32{
 	0,  // 0: cambium.v1.Level.consistency:type_name -> cambium.v1.Consistency
-	7,  // 1: cambium.v1.ClockEntry.beyond:type_name -> cambium.v1.CounterRange
-	5,  // 2: cambium.v1.Sibling.dot:type_name -> cambium.v1.Dot
-	6,  // 3: cambium.v1.Sibling.past:type_name -> cambium.v1.ClockEntry
-	4,  // 4: cambium.v1.GetRequest.level:type_name -> cambium.v1.Level
-	8,  // 5: cambium.v1.GetResponse.siblings:type_name -> cambium.v1.Sibling
-	9,  // 6: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Ack
-	4,  // 7: cambium.v1.ReserveRequest.level:type_name -> cambium.v1.Level
-	4,  // 8: cambium.v1.PutRequest.level:type_name -> cambium.v1.Level
-	9,  // 9: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Ack
-	5,  // 10: cambium.v1.PutResponse.dot:type_name -> cambium.v1.Dot
-	4,  // 11: cambium.v1.DeleteRequest.level:type_name -> cambium.v1.Level
-	11, // 12: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
-	1,  // 13: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
-	10, // 14: cambium.v1.BatchGetRequest.gets:type_name -> cambium.v1.GetRequest
-	32, // 15: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
-	14, // 16: cambium.v1.BatchPutRequest.puts:type_name -> cambium.v1.PutRequest
-	32, // 17: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
-	4,  // 18: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
-	25, // 19: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
-	8,  // 20: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
-	4,  // 21: cambium.v1.WatchRequest.level:type_name -> cambium.v1.Level
-	35, // 22: cambium.v1.WatchResponse.failure:type_name -> cambium.v1.Failure
-	2,  // 23: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
-	10, // 24: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
-	14, // 25: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
-	16, // 26: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
-	17, // 27: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
-	28, // 28: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
-	31, // 29: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
-	12, // 30: cambium.v1.SessionRequest.reserve:type_name -> cambium.v1.ReserveRequest
-	30, // 31: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
-	11, // 32: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
-	15, // 33: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
-	18, // 34: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
-	29, // 35: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
-	35, // 36: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
-	33, // 37: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
-	34, // 38: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
-	13, // 39: cambium.v1.SessionResponse.reserve:type_name -> cambium.v1.ReserveResponse
-	32, // 40: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
-	3,  // 41: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
-	36, // 42: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
-	11, // 43: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
-	10, // 44: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
-	12, // 45: cambium.v1.KV.Reserve:input_type -> cambium.v1.ReserveRequest
-	14, // 46: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
-	16, // 47: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
-	17, // 48: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
-	19, // 49: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
-	21, // 50: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
-	23, // 51: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
-	26, // 52: cambium.v1.KV.Watch:input_type -> cambium.v1.WatchRequest
-	28, // 53: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
-	30, // 54: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
-	11, // 55: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
-	13, // 56: cambium.v1.KV.Reserve:output_type -> cambium.v1.ReserveResponse
-	15, // 57: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
-	15, // 58: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
-	18, // 59: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
-	20, // 60: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
-	22, // 61: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
-	24, // 62: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
-	27, // 63: cambium.v1.KV.Watch:output_type -> cambium.v1.WatchResponse
-	29, // 64: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
-	32, // 65: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
-	55, // [55:66] is the sub-list for method output_type
-	44, // [44:55] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	8,  // 1: cambium.v1.ClockEntry.beyond:type_name -> cambium.v1.CounterRange
+	6,  // 2: cambium.v1.Sibling.dot:type_name -> cambium.v1.Dot
+	7,  // 3: cambium.v1.Sibling.past:type_name -> cambium.v1.ClockEntry
+	1,  // 4: cambium.v1.Sibling.type:type_name -> cambium.v1.ValueType
+	5,  // 5: cambium.v1.GetRequest.level:type_name -> cambium.v1.Level
+	9,  // 6: cambium.v1.GetResponse.siblings:type_name -> cambium.v1.Sibling
+	10, // 7: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Ack
+	5,  // 8: cambium.v1.ReserveRequest.level:type_name -> cambium.v1.Level
+	1,  // 9: cambium.v1.ReserveRequest.type:type_name -> cambium.v1.ValueType
+	5,  // 10: cambium.v1.PutRequest.level:type_name -> cambium.v1.Level
+	1,  // 11: cambium.v1.PutRequest.type:type_name -> cambium.v1.ValueType
+	10, // 12: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Ack
+	6,  // 13: cambium.v1.PutResponse.dot:type_name -> cambium.v1.Dot
+	5,  // 14: cambium.v1.DeleteRequest.level:type_name -> cambium.v1.Level
+	1,  // 15: cambium.v1.CompareAndSwapRequest.type:type_name -> cambium.v1.ValueType
+	1,  // 16: cambium.v1.CompareAndSwapRequest.expect_type:type_name -> cambium.v1.ValueType
+	12, // 17: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
+	2,  // 18: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
+	11, // 19: cambium.v1.BatchGetRequest.gets:type_name -> cambium.v1.GetRequest
+	33, // 20: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
+	15, // 21: cambium.v1.BatchPutRequest.puts:type_name -> cambium.v1.PutRequest
+	33, // 22: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
+	5,  // 23: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
+	26, // 24: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
+	9,  // 25: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
+	1,  // 26: cambium.v1.ScanEntry.type:type_name -> cambium.v1.ValueType
+	5,  // 27: cambium.v1.WatchRequest.level:type_name -> cambium.v1.Level
+	36, // 28: cambium.v1.WatchResponse.failure:type_name -> cambium.v1.Failure
+	3,  // 29: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
+	11, // 30: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
+	15, // 31: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
+	17, // 32: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
+	18, // 33: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
+	29, // 34: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
+	32, // 35: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
+	13, // 36: cambium.v1.SessionRequest.reserve:type_name -> cambium.v1.ReserveRequest
+	31, // 37: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
+	12, // 38: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
+	16, // 39: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
+	19, // 40: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
+	30, // 41: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
+	36, // 42: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
+	34, // 43: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
+	35, // 44: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
+	14, // 45: cambium.v1.SessionResponse.reserve:type_name -> cambium.v1.ReserveResponse
+	33, // 46: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
+	4,  // 47: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
+	37, // 48: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
+	12, // 49: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
+	11, // 50: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
+	13, // 51: cambium.v1.KV.Reserve:input_type -> cambium.v1.ReserveRequest
+	15, // 52: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
+	17, // 53: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
+	18, // 54: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
+	20, // 55: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
+	22, // 56: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
+	24, // 57: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
+	27, // 58: cambium.v1.KV.Watch:input_type -> cambium.v1.WatchRequest
+	29, // 59: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
+	31, // 60: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
+	12, // 61: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
+	14, // 62: cambium.v1.KV.Reserve:output_type -> cambium.v1.ReserveResponse
+	16, // 63: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
+	16, // 64: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
+	19, // 65: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
+	21, // 66: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
+	23, // 67: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
+	25, // 68: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
+	28, // 69: cambium.v1.KV.Watch:output_type -> cambium.v1.WatchResponse
+	30, // 70: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
+	33, // 71: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
+	61, // [61:72] is the sub-list for method output_type
+	50, // [50:61] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_kv_proto_init() }
@@ -3626,7 +3813,7 @@ func file_cambium_v1_kv_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_kv_proto_rawDesc), len(file_cambium_v1_kv_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -88,6 +88,7 @@ func siblingsFromProto(messages []*api.Sibling) []distrib.Sibling {
 		s.Value = distrib.Value{Data: m.GetValue(), Deleted: m.GetDeleted(), Expires: m.GetExpiresMs(), Time: distrib.Timestamp(m.GetTime())}
 		if !s.Value.Deleted {
 			s.Value.Data = nonNil(s.Value.Data)
+			s.Value.Type = distrib.Type(m.GetType())
 		}
 		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: dot.GetNode(), ActorEpoch: dot.GetActorEpoch()}, Counter: dot.GetCounter()}
 		copy(s.Op[:], m.GetOpId())

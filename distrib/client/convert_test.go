@@ -45,20 +45,34 @@ func TestRequests(t *testing.T) {
 	defer put.free()
 	key[0], value[0], causal[0] = 0, 0, 0
 
-	requireEqual(&api.GetRequest{Namespace: "ns", Key: []byte("k"), Level: wireLevel, Repair: true, Uncommitted: true}, get.newRequest(false).GetGet())
+	requireEqual(&api.GetRequest{
+		Namespace: "ns", Key: []byte("k"), Level: wireLevel, Repair: true, Uncommitted: true, AcceptCollections: true,
+	}, get.newRequest(false).GetGet())
 	digest := sha256.Sum256([]byte("v"))
 	for _, retried := range []bool{false, true} {
 		requireEqual(&api.ReserveRequest{
 			Namespace: "ns", Key: []byte("k"), ValueSha256: digest[:], Level: wireLevel, Context: []byte("c"), TtlMs: 2,
 		}, reserve.newRequest(retried).GetReserve())
 		requireEqual(&api.PutRequest{
-			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: wireLevel, Ticket: []byte("ticket"),
+			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: wireLevel, Ticket: []byte("ticket"), AcceptCollections: true,
 		}, store.newRequest(retried).GetPut())
 		requireEqual(&api.PutRequest{
 			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: linearizableLevel.toProto(), Context: []byte("c"), ExpiresMs: 5,
-			OpId: id[:], Since: 9, Retried: retried,
+			OpId: id[:], Since: 9, Retried: retried, AcceptCollections: true,
 		}, put.newRequest(retried).GetPut())
 	}
+}
+
+// A node of release 0.2.0 would store a collection as a string, so the client must not send one.
+func TestCollectionsNeedClusterVersion(t *testing.T) {
+	var c Client
+	key := []byte("k")
+	_, err := c.Put(t.Context(), key, nil, PutOptions{Type: distrib.TypeSet})
+	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
+	_, err = c.PutIfAbsent(t.Context(), key, nil, SwapOptions{Type: distrib.TypeSet})
+	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
+	_, err = c.DeleteIf(t.Context(), key, Expected{Value: key, Type: distrib.TypeSet}, SwapOptions{})
+	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
 }
 
 func TestLongestTTL(t *testing.T) {

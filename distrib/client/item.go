@@ -95,10 +95,14 @@ func (i *Item) Resolved() bool { return i.resolver != nil && len(i.Siblings) > 1
 
 // Value returns the key's value. If the key has several siblings and its namespace has a resolver,
 // Value returns the resolver's result. The error wraps ErrNotFound if there is no value, and
-// ErrSiblings if there are several live values and no resolver.
+// ErrSiblings if there are several live values and no resolver. It wraps ErrWrongType if any
+// sibling is a collection. Read those with Live and collection.Decode.
 func (i *Item) Value() ([]byte, error) {
 	if i.keyOnly {
 		return nil, fmt.Errorf("get %q: the scan has not fetched the value, because KeysOnly is set", i.Key)
+	}
+	if err := i.checkStrings("get"); err != nil {
+		return nil, err
 	}
 	if i.Resolved() {
 		return i.Resolve(i.resolver)
@@ -114,9 +118,12 @@ func (i *Item) Value() ([]byte, error) {
 }
 
 // Resolve merges the siblings with r and returns the result. The error wraps ErrNotFound if there
-// are no siblings or if r returns a tombstone. Resolve does not change the cluster: to store the
-// result, put it with i.Context.
+// are no siblings or if r returns a tombstone, and ErrWrongType if any sibling is a collection.
+// Resolve does not change the cluster: to store the result, put it with i.Context.
 func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
+	if err := i.checkStrings("get"); err != nil {
+		return nil, err
+	}
 	if siblings := i.CurrentSiblings(); len(siblings) > 0 {
 		if v := r(siblings); !v.Deleted {
 			return nonNil(v.Data), nil

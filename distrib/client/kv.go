@@ -47,8 +47,8 @@ type PutOptions struct {
 	// the key is absent afterwards.
 	Expires time.Time
 	// Ticket retries an eventually consistent write whose outcome was Unknown. Set it to
-	// Error.Ticket, and pass the same key and value. The ticket holds the Context and the expiry
-	// time of the earlier call.
+	// Error.Ticket, and pass the same key, value and Type. The ticket holds the Context and the
+	// expiry time of the earlier call.
 	Ticket []byte
 	// OpID identifies a linearizable write. If it is zero, the client generates one. To retry such
 	// a write whose outcome was Unknown, set it to Error.OpID.
@@ -58,6 +58,9 @@ type PutOptions struct {
 	// Since is the Error.Since of that earlier call. It is required if Retried is set, and is
 	// otherwise ignored.
 	Since distrib.Timestamp
+	// Type is the type of the value. For a collection, pass the result of collection.Encode. The
+	// write fails with ErrInvalid before cluster version 14.
+	Type distrib.Type
 }
 
 // DeleteOptions configures Delete. Its fields have the same meaning as those of PutOptions.
@@ -113,7 +116,7 @@ func (c *Client) getOperation(ctx context.Context, key []byte, o GetOptions) (*o
 	op.newRequest = func(bool) *api.SessionRequest {
 		return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{
 			Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Repair: o.Repair, Uncommitted: o.uncommitted,
-			MaxStalenessMs: op.stale.boundMillis, Spread: uint32(op.stale.spread), OmitValues: o.omitValues,
+			MaxStalenessMs: op.stale.boundMillis, Spread: uint32(op.stale.spread), OmitValues: o.omitValues, AcceptCollections: true,
 		}}}
 	}
 	return op, nil, nil

@@ -51,7 +51,7 @@ type Lock struct {
 // Lock waits until it has acquired the lock with the given key. It retries while the cluster is
 // unavailable. ctx applies only to this call. If ctx ends during an attempt, Lock returns at once,
 // and the client undoes the attempt in the background. Waiters are not served in order, and a lock
-// is not reentrant.
+// is not reentrant. If the key holds a collection, the error wraps ErrWrongType.
 //
 // The lock is the key itself, written linearizably. Keep locks in a namespace with
 // distrib.PromoteAlways, or never write their keys at another level.
@@ -64,6 +64,11 @@ func (c *Client) Lock(ctx context.Context, key []byte, o LockOptions) (*Lock, er
 	for failures, expected := 0, (Expected{Absent: true}); ; {
 		began := time.Now()
 		swap, err := l.swap(ctx, expected, false)
+		if err == nil && !swap.Swapped {
+			if err := swap.Current.checkStrings("lock"); err != nil {
+				return nil, err
+			}
+		}
 		attempted := expected
 		expected = Expected{Absent: true}
 		switch {

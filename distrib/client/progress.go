@@ -45,7 +45,7 @@ func (o *operation) probeProgress(t *attempt, now time.Duration) {
 	if o.progress != nil || !mayWaitForTurn(t.request) {
 		return
 	}
-	get := &api.GetRequest{Namespace: o.client.opts.Namespace, Key: o.key, Level: Level{Consistency: Linearizable}.toProto()}
+	get := &api.GetRequest{Namespace: o.client.opts.Namespace, Key: o.key, Level: Level{Consistency: Linearizable}.toProto(), AcceptCollections: true}
 	p := &attempt{probe: true, results: o.results, request: &api.SessionRequest{
 		TimeoutMs: uint32(ceilMillis(o.hedgeAt - now)), AcceptChunks: true, Op: &api.SessionRequest_Get{Get: get},
 	}}

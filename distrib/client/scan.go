@@ -157,6 +157,7 @@ func (c *Client) scanNode(
 	stream, err := api.NewKVClient(conn).Scan(ctx, &api.ScanRequest{
 		Namespace: c.opts.Namespace, First: o.First, Last: o.Last, After: o.After, Prefix: o.Prefix, Level: o.Level.toProto(),
 		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Start: o.Start, End: o.End, Reverse: o.Reverse, KnownTags: scanTags(known),
+		AcceptCollections: true,
 	}, grpc.ForceCodecV2(rpcutil.Codec{}))
 	for err == nil {
 		var m *api.ScanResponse

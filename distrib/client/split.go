@@ -43,10 +43,6 @@ const (
 	maxShardAttempts = 100
 )
 
-// ErrWrongType means that the key of a SplitCounter or a SplitSet, or the key of one of its shards,
-// holds a different kind of value. That value was not changed. The error also matches ErrInvalid.
-var ErrWrongType = errors.New("wrong type")
-
 var (
 	errStaleLayout = errors.New("the layout has changed")
 	errUncommitted = errors.New("the shard may be uncommitted")

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,9 @@ type Expected struct {
 	// Context expects that the key has not been written since the read that returned this
 	// context. It is the only condition that can replace several siblings.
 	Context []byte
+
+	// Type accompanies Value, and is the type that the value must have.
+	Type distrib.Type
 }
 
 // SwapOptions configures CompareAndSwap, PutIfAbsent and DeleteIf. Its fields have the same meaning
@@ -37,6 +41,7 @@ type SwapOptions struct {
 	OpID    distrib.OpID
 	Retried bool
 	Since   distrib.Timestamp
+	Type    distrib.Type
 
 	uncommitted bool   // after a mismatch, Swap.Current may be uncommitted
 	attempt     uint32 // see api.CompareAndSwapRequest.Attempt
@@ -75,13 +80,13 @@ func (c *Client) PutIfAbsent(ctx context.Context, key, value []byte, o SwapOptio
 }
 
 // DeleteIf deletes key if it is in the expected state. It behaves like CompareAndSwap, except that
-// SwapOptions.TTL and Expires must be zero.
+// SwapOptions.TTL, Expires and Type must be zero.
 func (c *Client) DeleteIf(ctx context.Context, key []byte, expected Expected, o SwapOptions) (*Swap, error) {
 	return c.swap(ctx, "delete-if", key, expected, distrib.Value{Deleted: true}, o)
 }
 
 func (c *Client) swap(ctx context.Context, name string, key []byte, expected Expected, v distrib.Value, o SwapOptions) (*Swap, error) {
-	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(v.Data))
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(v.Data), cmp.Or(c.checkType(o.Type), c.checkType(expected.Type)))
 	if err == nil {
 		err = checkExpiry(o.TTL, o.Expires)
 	}
@@ -106,7 +111,7 @@ func (c *Client) swap(ctx context.Context, name string, key []byte, expected Exp
 		op.newRequest = func(retried bool) *api.SessionRequest {
 			r := &api.CompareAndSwapRequest{
 				Namespace: c.opts.Namespace, Key: op.key, Value: value, Delete: v.Deleted,
-				TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires),
+				TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires), Type: api.ValueType(o.Type), AcceptCollections: true,
 				OpId: id, Retried: retried, Since: uint64(op.since), Uncommitted: o.uncommitted, Attempt: o.attempt, RequestDigest: o.digest,
 			}
 			expected.setOn(r)
@@ -127,6 +132,7 @@ func (e Expected) setOn(r *api.CompareAndSwapRequest) {
 	switch {
 	case e.Value != nil:
 		r.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: e.Value}
+		r.ExpectType = api.ValueType(e.Type)
 	case e.Absent:
 		r.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
 	case e.WrittenBy != distrib.OpID{}:

@@ -38,7 +38,7 @@ type UpdateOptions struct {
 // of Item.CurrentSiblings, and writes the returned value in place of those siblings. If another
 // writer interferes, it starts over, so change may be called several times. The siblings may
 // include tombstones, and the slice is empty if the key has no value. If change returns an error,
-// Update returns that error.
+// Update returns that error. If any sibling is a collection, the error wraps ErrWrongType.
 //
 // If o.Level is Linearizable, or the namespace has distrib.PromoteAlways, the update is atomic. The
 // write is a compare-and-swap, and change sees only committed values unless o.AllowUncommitted is
@@ -62,7 +62,12 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 	if c.IsLinearizable(o.Level) {
 		o.Level = Level{Consistency: Linearizable}
 		o.MaxAttempts = cmp.Or(max(o.MaxAttempts, 0), 100)
-		return c.updateLinearizable(ctx, key, func(item *Item) ([]byte, error) { return change(item.CurrentSiblings()) }, o)
+		return c.updateLinearizable(ctx, key, func(item *Item) ([]byte, error) {
+			if err := item.checkStrings("update"); err != nil {
+				return nil, err
+			}
+			return change(item.CurrentSiblings())
+		}, o)
 	}
 	o.MaxAttempts = cmp.Or(max(o.MaxAttempts, 0), 10)
 	var stored *Put // the last attempt, which has left siblings
@@ -75,6 +80,9 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 	}
 	for attempts := 1; ; attempts++ {
 		item, err := c.Get(ctx, key, GetOptions{Level: o.Level})
+		if err == nil {
+			err = item.checkStrings("get")
+		}
 		if err != nil {
 			return fail(err)
 		}

@@ -29,7 +29,7 @@ const (
 )
 
 func (c *Client) newWrite(name string, key, value []byte, o PutOptions) (*write, error) {
-	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkExpiry(o.TTL, o.Expires))
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(value), c.checkType(o.Type), o.Level.check(), checkExpiry(o.TTL, o.Expires))
 	switch linearizable := c.IsLinearizable(o.Level); {
 	case err != nil:
 	case linearizable && len(o.Ticket) > 0:
@@ -106,7 +106,7 @@ func (c *Client) reserveOperation(w *write) *operation {
 	op.readOnly, op.overwrite = true, len(o.Context) == 0
 	request := &api.ReserveRequest{
 		Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Context: o.Context, Delete: w.isDelete(),
-		TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires),
+		TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires), Type: api.ValueType(o.Type),
 	}
 	if !w.isDelete() {
 		digest := sha256.Sum256(w.value)
@@ -128,19 +128,20 @@ func (c *Client) storeOperation(w *write, ticket []byte) *operation {
 		id = op.initLinearizable(o.OpID, o.Retried, o.Since)
 	} else {
 		op.ticket, op.callerRetried = ticket, len(o.Ticket) > 0
-		o = PutOptions{Level: o.Level} // the ticket holds the other options
+		o = PutOptions{Level: o.Level, Type: o.Type} // the ticket holds the other options
 	}
 	op.newRequest = func(retried bool) *api.SessionRequest {
 		retried = retried && op.linearizable
 		if w.isDelete() {
 			return &api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: &api.DeleteRequest{
 				Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Context: o.Context,
-				Ticket: ticket, OpId: id, Retried: retried, Since: uint64(op.since),
+				Ticket: ticket, OpId: id, Retried: retried, Since: uint64(op.since), AcceptCollections: true,
 			}}}
 		}
 		return &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{
 			Namespace: c.opts.Namespace, Key: op.key, Value: value, Level: o.Level.toProto(), Context: o.Context,
 			TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires), Ticket: ticket, OpId: id, Retried: retried, Since: uint64(op.since),
+			Type: api.ValueType(o.Type), AcceptCollections: true,
 		}}}
 	}
 	return op

@@ -147,11 +147,11 @@ func visitMembers(t distrib.Type, data []byte, visit func(m Member, offset int))
 		m, next, ok := cutMember(t, rest)
 		switch {
 		case !ok:
-			return fmt.Errorf("decode a %s: member %d is truncated", t, i)
+			return fmt.Errorf("decode a %s: element %d is truncated", t, i)
 		case math.IsNaN(m.Score):
-			return fmt.Errorf("decode a %s: the score of member %d is NaN", t, i)
+			return fmt.Errorf("decode a %s: the score of element %d is NaN", t, i)
 		case t == distrib.TypeSortedSet && i > 0 && Compare(previous, m) >= 0:
-			return fmt.Errorf("decode a %s: member %d is out of order", t, i)
+			return fmt.Errorf("decode a %s: element %d is out of order", t, i)
 		}
 		visit(m, len(data)-len(rest))
 		previous = m

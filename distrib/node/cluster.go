@@ -44,6 +44,7 @@ func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingRes
 // epoch.
 func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 	r := &api.RingResponse{ClusterId: t.ClusterID, Epoch: t.Epoch, Replicas: uint32(t.Replicas), Vnodes: uint32(t.VNodes)}
+	r.ClusterVersion = t.ClusterVersion()
 	if t.Epoch == known {
 		return r
 	}

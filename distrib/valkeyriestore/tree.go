@@ -74,7 +74,7 @@ func (s *kv) deleteUnchanged(ctx context.Context, item *client.Item) error {
 
 func isRenewal(before, after *client.Item) bool {
 	a, b := before.Live(), after.Live()
-	return len(a) == 1 && len(b) == 1 && a[0].Expires != 0 && b[0].Expires != 0 && bytes.Equal(a[0].Data, b[0].Data)
+	return len(a) == 1 && len(b) == 1 && a[0].Expires != 0 && b[0].Expires != 0 && a[0].Type == b[0].Type && bytes.Equal(a[0].Data, b[0].Data)
 }
 
 // Watch implements store.Store. A key without a value is sent with a nil Value and LastIndex 0.

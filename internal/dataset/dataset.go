@@ -34,6 +34,7 @@ import (
 // Pair is a key and its value. The caller owns both slices.
 type Pair struct {
 	Key, Value []byte
+	Type       uint8     // 0 for a string; see AcceptCollections
 	Expires    time.Time // zero if the value does not expire
 	Line       int64     // the line of the file, starting at 1; 0 for a generated pair
 }
@@ -111,7 +112,17 @@ type pairFile struct {
 	unzip io.ReadCloser
 	lines *bufio.Scanner
 	line  int64
+
+	encode CollectionEncoder // nil unless collections are accepted
 }
+
+// A CollectionEncoder returns Pair.Type and Pair.Value for a line that has the field members in
+// place of a value. A scan of a cluster prints such lines.
+type CollectionEncoder func(line []byte) (valueType uint8, value []byte, err error)
+
+// AcceptCollections makes src, a result of Open or Read, convert collections with encode. By
+// default they are errors, so that no caller stores one as a string.
+func AcceptCollections(src Source, encode CollectionEncoder) { src.(*pairFile).encode = encode }
 
 type countingReader struct {
 	r io.Reader
@@ -131,7 +142,7 @@ func (p *pairFile) Next() (Pair, error) {
 		if len(line) == 0 {
 			continue
 		}
-		pair, err := parsePair(line)
+		pair, err := parsePair(line, p.encode)
 		if err != nil {
 			if readErr := p.lines.Err(); readErr != nil { // the line may have been cut short
 				err = readErr
@@ -162,16 +173,17 @@ func (p *pairFile) Close() error {
 }
 
 // parsePair parses one line of a data set.
-func parsePair(line []byte) (Pair, error) {
+func parsePair(line []byte, encode CollectionEncoder) (Pair, error) {
 	if !utf8.Valid(line) {
 		return Pair{}, errors.New("not UTF-8: give bytes as base64 in key64 and value64")
 	}
 	var fields struct {
-		Key     *string   `json:"key"`
-		Key64   *[]byte   `json:"key64"`
-		Value   *string   `json:"value"`
-		Value64 *[]byte   `json:"value64"`
-		Expires time.Time `json:"expires"`
+		Key     *string         `json:"key"`
+		Key64   *[]byte         `json:"key64"`
+		Value   *string         `json:"value"`
+		Value64 *[]byte         `json:"value64"`
+		Expires time.Time       `json:"expires"`
+		Members json.RawMessage `json:"members"`
 	}
 	if err := json.Unmarshal(line, &fields); err != nil {
 		if wrong := (*json.UnmarshalTypeError)(nil); errors.As(err, &wrong) { // its text names Go types
@@ -186,8 +198,16 @@ func parsePair(line []byte) (Pair, error) {
 	if err != nil {
 		return Pair{}, err
 	}
-	value, err := textOrBase64("value", fields.Value, fields.Value64, line)
-	return Pair{Key: key, Value: value, Expires: fields.Expires}, err
+	pair := Pair{Key: key, Expires: fields.Expires}
+	switch {
+	case fields.Members == nil || fields.Value != nil || fields.Value64 != nil:
+		pair.Value, err = textOrBase64("value", fields.Value, fields.Value64, line)
+	case encode == nil:
+		err = errors.New("holds a collection, which only a cluster can store: use kvctl load")
+	default:
+		pair.Type, pair.Value, err = encode(line)
+	}
+	return pair, err
 }
 
 // textOrBase64 returns the content of the field name or of its base64 variant. Exactly one of the

@@ -27,7 +27,8 @@ type restoration struct {
 	bytes    [shardCount]int64   // their sizeEstimate
 	inFlight *semaphore.Weighted // up to maxImportingBytes
 
-	splitWarning sync.Once
+	acceptsCollections bool // as in api.BeginRestoreResponse
+	splitWarning       sync.Once
 }
 
 // Restored is the result of Restore.
@@ -62,6 +63,7 @@ func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) 
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
+	r.acceptsCollections = state.AcceptsCollections
 	result := Restored{Info: m.Info}
 	if result.Lost, err = r.inspect(ctx, state); err != nil {
 		effect := "the cluster is unchanged"

@@ -121,7 +121,8 @@ func requiredAcks(l *api.Level, n int) int {
 }
 
 func (s *shell) get(ctx context.Context, st *statement) error {
-	a, err := call(s, ctx, st, api.KVClient.Get, &api.GetRequest{Namespace: st.opts.namespace, Key: []byte(st.args[0]), Level: st.opts.level})
+	r := &api.GetRequest{Namespace: st.opts.namespace, Key: []byte(st.args[0]), Level: st.opts.level, AcceptCollections: true}
+	a, err := call(s, ctx, st, api.KVClient.Get, r)
 	if err != nil {
 		return err
 	}
@@ -210,7 +211,7 @@ func (s *shell) scan(ctx context.Context, st *statement) error {
 	if err := s.loadRing(ctx, conn); err != nil {
 		return s.explain(st, err)
 	}
-	request := &api.ScanRequest{Namespace: st.opts.namespace, Level: st.opts.level}
+	request := &api.ScanRequest{Namespace: st.opts.namespace, Level: st.opts.level, AcceptCollections: true}
 	if len(st.args) > 0 {
 		request.Prefix = []byte(st.args[0])
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -48,6 +49,8 @@ func (s *shell) formatValue(key string, v *api.Sibling, version func(key string,
 	text := quote(string(v.GetValue()))
 	if v.GetDeleted() {
 		text = "(deleted)"
+	} else if v.GetType() != api.ValueType_STRING {
+		text = fmt.Sprintf("(%s)", distrib.Type(v.GetType()))
 	}
 	text += "  [" + version(key, v) + "]"
 	if v.GetExpiresMs() > 0 {

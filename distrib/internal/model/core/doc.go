@@ -25,7 +25,7 @@
 //
 //	prefix  = space:1, followed for hints by target node:8
 //	inline  = length ‖ a register.State without its record
-//	sibling = dot ‖ past ‖ flags:1 ‖ time:8 ‖ [expires:8] ‖ [op:16] ‖ length ‖ [value]
+//	sibling = dot ‖ past ‖ flags:1 ‖ [type:1] ‖ time:8 ‖ [expires:8] ‖ [op:16] ‖ length ‖ [value]
 //
 // The keys of an ordered namespace have another form, which sorts in byte order. See keys.go.
 //

@@ -36,7 +36,8 @@ const (
 	flagOp
 	flagExternal // the value is in a separate Store entry
 	flagDropped
-	flagsKnown = flagDeleted | flagExpires | flagOp | flagExternal | flagDropped
+	flagCollection // a type follows; needs cluster version 14
+	flagsKnown     = flagDeleted | flagExpires | flagOp | flagExternal | flagDropped | flagCollection
 )
 
 // AppendHead appends the encoding of h to dst, ignoring h.External and h.Covered. For a value
@@ -101,7 +102,11 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, external bool) []
 	if external {
 		flags |= flagExternal
 	}
-	dst = append(dst, flags)
+	if v.Type == distrib.TypeString {
+		dst = append(dst, flags)
+	} else {
+		dst = append(dst, flags|flagCollection, byte(v.Type))
+	}
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.Time))
 	if flags&flagExpires != 0 {
 		dst = binary.BigEndian.AppendUint64(dst, uint64(v.Expires))
@@ -275,6 +280,12 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 		d.Fail("unknown sibling flags")
 	}
 	v.Deleted, v.Dropped = flags&flagDeleted != 0, flags&flagDropped != 0
+	if flags&flagCollection != 0 {
+		v.Type = distrib.Type(d.Byte())
+		if v.Type == distrib.TypeString || !v.Type.Known() || v.Deleted {
+			d.Fail("a collection has an invalid type or is a tombstone")
+		}
+	}
 	v.Time = distrib.Timestamp(d.Uint64())
 	if flags&flagExpires != 0 {
 		if v.Expires = int64(d.Uint64()); v.Expires == 0 {

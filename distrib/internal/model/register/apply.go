@@ -35,7 +35,7 @@ const (
 	Always Condition = iota
 	// IfAbsent requires that the key has no versions, or only deleted and expired ones.
 	IfAbsent
-	// IfValue requires that the key has exactly one live value, equal to Expect.
+	// IfValue requires that the key has exactly one live value, with Expect and ExpectType.
 	IfValue
 	// IfContextDescends requires that Context covers all versions of the key. It does not hold for
 	// a context from before the key was reaped.
@@ -55,6 +55,8 @@ type Operation struct {
 	Expect  []byte       // for IfValue and IfWritten
 	Context vclock.Clock // for IfContextDescends
 	Value   distrib.Value
+	// ExpectType is the type of Expect, for IfValue.
+	ExpectType distrib.Type
 	// Checksum identifies the request of a Put, and is the same in all attempts. It distinguishes a
 	// retry from a different write with the same ID.
 	Checksum uint32
@@ -89,6 +91,11 @@ type Operation struct {
 	// Unix milliseconds. The values that have expired by Earliest are expired for this operation.
 	// That node sets both from a clock that it has checked, so they are not encoded.
 	Earliest, Latest int64
+}
+
+// HasCollection reports whether o writes or expects a collection.
+func (o *Operation) HasCollection() bool {
+	return o.Value.Type != distrib.TypeString || o.ExpectType != distrib.TypeString
 }
 
 // isRead reports whether a proposer that knows the latest value may be able to answer o without a
@@ -294,7 +301,9 @@ func (v *Value) checkCondition(o *Operation) Verdict {
 		if live > 1 {
 			return HasSiblings
 		}
-		ok = slices.ContainsFunc(seen, func(s distrib.Sibling) bool { return !s.Value.Deleted && bytes.Equal(s.Value.Data, o.Expect) })
+		ok = slices.ContainsFunc(seen, func(s distrib.Sibling) bool {
+			return !s.Value.Deleted && s.Value.Type == o.ExpectType && bytes.Equal(s.Value.Data, o.Expect)
+		})
 	case IfWritten:
 		ok = len(seen) == 1 && bytes.Equal(seen[0].Op[:], o.Expect)
 	}

@@ -16,14 +16,15 @@ import (
 //	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]
 //	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ data ‖ [value]
 //	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
-//	            checksum:4 ‖ attempt ‖ context ‖ expect ‖ data
+//	            checksum:4 ‖ attempt ‖ context ‖ expect ‖ data ‖ [expectType:1 ‖ type:1]
 //	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ keyVersion ‖ record
 //	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
 //	lagging   = version:1 ‖ count ‖ index..
 //
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
 // holds a value, and Omitted is not set. data is a byte string that is empty, or holds an encoded
-// record in a reply and an encoded value in a decision.
+// record in a reply and an encoded value in a decision. An operation has types only if one of them
+// is a collection, which needs cluster version 14.
 const wireVersion = 4
 
 // headerBytes is the buffer space to reserve for the fields of a message or state other than the
@@ -162,7 +163,11 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Expires))
 	dst = binary.BigEndian.AppendUint32(dst, o.Checksum)
 	dst = o.Context.Append(binary.AppendUvarint(dst, uint64(o.Attempt)))
-	return appendBytes(appendBytes(dst, o.Expect), o.Value.Data)
+	dst = appendBytes(appendBytes(dst, o.Expect), o.Value.Data)
+	if o.HasCollection() {
+		dst = append(dst, byte(o.ExpectType), byte(o.Value.Type))
+	}
+	return dst
 }
 
 // DecodeOperation decodes the output of AppendOperation, which must fill b. The result aliases b.
@@ -190,7 +195,14 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 		d.Rest = rest
 	}
 	o.Expect, o.Value.Data = d.bytes(), d.bytes()
-	if o.Value.Deleted && len(o.Value.Data) > 0 {
+	if len(d.Rest) == 2 {
+		o.ExpectType = distrib.Type(d.upTo(byte(distrib.TypeList), "expected type"))
+		o.Value.Type = distrib.Type(d.upTo(byte(distrib.TypeList), "type"))
+		if !o.HasCollection() {
+			d.Fail("operation has types but no collection")
+		}
+	}
+	if o.Value.Deleted && (len(o.Value.Data) > 0 || o.Value.Type != distrib.TypeString) {
 		d.Fail("delete operation has a non-empty value")
 	}
 	if o.Value.Deleted {

@@ -72,6 +72,7 @@ func addOperationSamples(s testenv.Samples) {
 		"barrier":      {Kind: Barrier, Value: value},
 		"if absent":    {Kind: Put, If: IfAbsent, Value: value, Retried: true},
 		"if value":     {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
+		"collection":   {Kind: Put, If: IfValue, Value: distrib.Value{Data: []byte("new"), Type: distrib.TypeList}, ExpectType: distrib.TypeSet},
 		"if context":   {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
 		"if exists":    {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
 		"if written":   {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},

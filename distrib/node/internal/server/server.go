@@ -316,6 +316,7 @@ func (s *Server) connectComponents() (err error) {
 		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
+		ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
 	})
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,

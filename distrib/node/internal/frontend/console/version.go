@@ -15,6 +15,8 @@ type version struct {
 	Label string   `json:"label"` // the dot, such as "n1:3"
 	Clock []string `json:"clock"` // the writes that it includes, such as "n1:2" or "n2:1+4"
 
+	Type distrib.Type `json:"type,omitzero"` // absent for a string
+
 	Preview []byte `json:"preview"`
 	Size    int    `json:"size"` // of the whole value, or -1 if the record was too large to read
 	Deleted bool   `json:"deleted"`
@@ -70,7 +72,7 @@ func (f *formatter) versions(r core.Record) []version {
 			ID:    versionID(s.Dot.Node, s.Dot.ActorEpoch, s.Dot.Counter),
 			Label: fmt.Sprintf("%s:%d", f.actor(s.Dot.Node, s.Dot.ActorEpoch), s.Dot.Counter), Clock: f.clock(s),
 			Preview: value.preview, Size: value.size, Deleted: s.Value.Deleted, Expired: s.Value.Expired(f.now),
-			Written: s.Value.Time.Millis(), Expires: s.Value.Expires,
+			Written: s.Value.Time.Millis(), Expires: s.Value.Expires, Type: s.Value.Type,
 		}
 		if !read {
 			v.Size = -1

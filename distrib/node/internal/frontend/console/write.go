@@ -15,7 +15,7 @@ const operationTimeout = 5 * time.Second
 // writeRequest changes a key.
 type writeRequest struct {
 	// Action is "put", "delete" or "keep". Keep writes the value of the sibling Version again, with
-	// its expiry time. The page cannot use a put for that, because it has only a preview.
+	// its type and expiry time. The page cannot use a put, because it has only a preview.
 	Action    string `json:"action"`
 	Namespace string `json:"namespace"`
 	Key       []byte `json:"key"`
@@ -68,13 +68,13 @@ func write(ctx context.Context, kv api.KVServer, q *writeRequest) (*api.PutRespo
 	if !known {
 		return nil, httpapi.Invalid("invalid consistency %.20q: want one, quorum or all", q.Consistency)
 	}
-	put := &api.PutRequest{Namespace: q.Namespace, Key: q.Key, Level: &api.Level{Consistency: consistency}, Context: q.Context}
+	put := &api.PutRequest{Namespace: q.Namespace, Key: q.Key, Level: &api.Level{Consistency: consistency}, Context: q.Context, AcceptCollections: true}
 	switch {
 	case q.Action == "put":
 		put.Value, put.TtlMs, put.ExpiresMs = q.Value, q.TTLMillis, q.Expires
 		return kv.Put(ctx, put)
 	case q.Action == "delete":
-		return kv.Delete(ctx, &api.DeleteRequest{Namespace: q.Namespace, Key: q.Key, Level: put.Level, Context: q.Context})
+		return kv.Delete(ctx, &api.DeleteRequest{Namespace: q.Namespace, Key: q.Key, Level: put.Level, Context: q.Context, AcceptCollections: true})
 	case q.Action == "keep" && len(q.Context) > 0:
 		return keep(ctx, kv, put, q.Version)
 	}
@@ -87,7 +87,9 @@ func keep(ctx context.Context, kv api.KVServer, put *api.PutRequest, version str
 	if err != nil {
 		return nil, err
 	}
-	put.Value, put.ExpiresMs = s.GetValue(), s.GetExpiresMs()
+	put.Value = s.GetValue()
+	put.Type = s.GetType()
+	put.ExpiresMs = s.GetExpiresMs()
 	return kv.Put(ctx, put)
 }
 
@@ -96,7 +98,7 @@ func keep(ctx context.Context, kv api.KVServer, put *api.PutRequest, version str
 func swap(ctx context.Context, kv api.KVServer, q *writeRequest) error {
 	request := &api.CompareAndSwapRequest{
 		Namespace: q.Namespace, Key: q.Key, Value: q.Value, Delete: q.Action == "delete", TtlMs: q.TTLMillis, ExpiresMs: q.Expires,
-		Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
+		Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}, AcceptCollections: true,
 	}
 	if len(q.Context) > 0 {
 		request.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: q.Context}

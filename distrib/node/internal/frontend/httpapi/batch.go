@@ -74,7 +74,7 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 func (x *requestState) batchGet() error {
 	gets, err := readBatch(x, func(item jsonKey) (*api.GetRequest, error) {
 		key, err := decodeBytes("key", item.Key, item.KeyBase64)
-		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level}, err
+		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level, AcceptCollections: x.acceptCollections}, err
 	})
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ type writtenFields struct {
 }
 
 func (x *requestState) putRequest(item putItem) (q *api.PutRequest, err error) {
-	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs}
+	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs, AcceptCollections: true}
 	if q.Key, err = decodeBytes("key", item.Key, item.KeyBase64); err != nil {
 		return nil, err
 	}

@@ -65,12 +65,12 @@ var (
 )
 
 var routes = []route{
-	{http.MethodGet, keyPath, append([]string{"wait"}, readParameters...), readHeaders, (*requestState).get},
-	{http.MethodHead, keyPath, append([]string{"wait"}, readParameters...), readHeaders, (*requestState).get},
+	{http.MethodGet, keyPath, append([]string{"wait", "accept_collections"}, readParameters...), readHeaders, (*requestState).get},
+	{http.MethodHead, keyPath, append([]string{"wait", "accept_collections"}, readParameters...), readHeaders, (*requestState).get},
 	{http.MethodPut, keyPath, append([]string{"ttl"}, writeParameters...), writeHeaders, (*requestState).put},
 	{http.MethodDelete, keyPath, writeParameters, writeHeaders, (*requestState).delete},
 	{http.MethodGet, "/v1/kv", append(listParameters, readParameters...), nil, (*requestState).list},
-	{http.MethodPost, "/v1/batch/get", readParameters, nil, (*requestState).batchGet},
+	{http.MethodPost, "/v1/batch/get", append([]string{"accept_collections"}, readParameters...), nil, (*requestState).batchGet},
 	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*requestState).batchPut},
 	{http.MethodGet, DocumentPath, nil, nil, (*requestState).document},
 }

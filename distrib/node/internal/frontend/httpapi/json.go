@@ -127,9 +127,10 @@ type versionFields struct {
 }
 
 type siblingFields struct {
-	Deleted   bool  `json:"deleted,omitzero"`
-	WrittenMs int64 `json:"written_ms"`
-	ExpiresMs int64 `json:"expires_ms,omitzero"`
+	Type      distrib.Type `json:"type,omitzero"`
+	Deleted   bool         `json:"deleted,omitzero"`
+	WrittenMs int64        `json:"written_ms"`
+	ExpiresMs int64        `json:"expires_ms,omitzero"`
 }
 
 // contents writes the fields that follow the key in a 300 response, and in the result of a get.
@@ -142,6 +143,6 @@ func (w jsonWriter) contents(g *api.GetResponse) {
 			w.bytes("value", s.Value)
 			w.raw(",")
 		}
-		w.fields(siblingFields{s.Deleted, distrib.Timestamp(s.Time).Millis(), s.ExpiresMs})
+		w.fields(siblingFields{distrib.Type(s.Type), s.Deleted, distrib.Timestamp(s.Time).Millis(), s.ExpiresMs})
 	})
 }

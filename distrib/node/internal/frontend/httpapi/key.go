@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -16,6 +17,7 @@ const (
 	versionHeader  = "Cambium-Version"
 	expiresHeader  = "Cambium-Expires-Ms"
 	siblingsHeader = "Cambium-Siblings"
+	typeHeader     = "Cambium-Type"
 )
 
 func (x *requestState) get() error {
@@ -30,11 +32,18 @@ func (x *requestState) get() error {
 	x.setFallbacksHeader(g.Answered)
 	tag := entityTag(g.Siblings)
 	x.setVersionHeaders(cmp.Or(tag, absentTag), g.Context, g.Version)
+	if len(g.Siblings) == 1 {
+		x.w.Header().Set(typeHeader, distrib.Type(g.Siblings[0].Type).String())
+	}
+	firstCollection := slices.IndexFunc(g.Siblings, func(s *api.Sibling) bool { return s.Type != api.ValueType_STRING })
 	switch {
 	case x.condition.matchHolds(tag) && !x.condition.noneMatchHolds(tag):
 		x.w.WriteHeader(http.StatusNotModified)
 	case len(g.Siblings) == 0:
 		return Refusal(http.StatusNotFound, api.ReasonNotFound, fmt.Sprintf("get %q: the key has no value", x.key))
+	case firstCollection >= 0 && !x.acceptCollections:
+		return Invalid("get %q: wrong type: it holds a %s, not a string; accept_collections=true returns its encoding",
+			x.key, distrib.Type(g.Siblings[firstCollection].Type))
 	case len(g.Siblings) > 1:
 		x.sendJSON(http.StatusMultipleChoices, func(w jsonWriter) {
 			w.bytes("key", x.key)
@@ -53,7 +62,7 @@ func (x *requestState) get() error {
 func (x *requestState) read() (*api.GetResponse, error) {
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	return x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level})
+	return x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level, AcceptCollections: true})
 }
 
 func (x *requestState) put() error {
@@ -69,7 +78,7 @@ func (x *requestState) put() error {
 	id := x.retryID // the client does not say which attempt is the first, so each counts as retried
 	p, err := x.KV.Put(ctx, &api.PutRequest{
 		Namespace: x.namespace, Key: x.key, Value: value, Level: x.writeLevel(id), Context: x.context, TtlMs: x.ttlMs,
-		OpId: id, Since: id.since(), Retried: id != nil,
+		OpId: id, Since: id.since(), Retried: id != nil, AcceptCollections: true,
 	})
 	if err != nil {
 		return x.writeFailure(err)
@@ -87,7 +96,7 @@ func (x *requestState) delete() error {
 	id := x.retryID
 	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
 		Namespace: x.namespace, Key: x.key, Level: x.writeLevel(id), Context: x.context,
-		OpId: id, Since: id.since(), Retried: id != nil,
+		OpId: id, Since: id.since(), Retried: id != nil, AcceptCollections: true,
 	})
 	if err != nil {
 		return x.writeFailure(err)

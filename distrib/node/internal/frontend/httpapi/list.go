@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
@@ -56,11 +57,12 @@ func (p *parameters) decodeCursor() (cursor, error) {
 
 // listedKey is an entry of a page. It holds no value, so that a page of large values stays small.
 type listedKey struct {
-	Key       []byte `json:"-"`
-	Token     uint64 `json:"-"`
-	Size      int    `json:"size"`
-	Siblings  int    `json:"siblings"`
-	ExpiresMs int64  `json:"expires_ms,omitzero"` // of the value that lives longest
+	Key       []byte       `json:"-"`
+	Token     uint64       `json:"-"`
+	Size      int          `json:"size"`
+	Siblings  int          `json:"siblings"`
+	ExpiresMs int64        `json:"expires_ms,omitzero"` // of the value that lives longest
+	Type      distrib.Type `json:"type,omitzero"`
 }
 
 // listedKeyBytes is the memory that a listedKey takes in addition to its key.
@@ -68,7 +70,8 @@ const listedKeyBytes = 64
 
 func listedKeyOf(e *api.ScanEntry) listedKey {
 	// The key may share its buffer with the values.
-	k, permanent := listedKey{Key: slices.Clone(e.Key), Token: e.Token, Siblings: len(e.Siblings)}, false
+	k := listedKey{Key: slices.Clone(e.Key), Token: e.Token, Siblings: len(e.Siblings), Type: distrib.Type(e.Type)}
+	permanent := false
 	for _, s := range e.Siblings {
 		k.Size, k.ExpiresMs = k.Size+len(s.Value), max(k.ExpiresMs, s.ExpiresMs)
 		permanent = permanent || (!s.Deleted && s.ExpiresMs == 0)
@@ -124,7 +127,7 @@ func (x *requestState) scanPage() (entries []listedKey, next string, err error) 
 		before, rangeBegan := len(entries), time.Now()
 		err := x.KV.Scan(&api.ScanRequest{
 			Namespace: x.namespace, Prefix: x.prefix, Start: x.start, End: x.end, Reverse: x.reverse, Level: x.level, KeysOnly: !x.details,
-			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before),
+			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before), AcceptCollections: true,
 		}, found)
 		switch {
 		case err != nil && time.Since(began) >= x.timeout && len(entries) > before:

@@ -38,6 +38,7 @@ paths:
       summary: Read a key
       parameters:
         - $ref: "#/components/parameters/wait"
+        - $ref: "#/components/parameters/accept_collections"
       responses:
         "200":
           description: The value.
@@ -46,6 +47,7 @@ paths:
             Cambium-Context: {$ref: "#/components/headers/Context"}
             Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
+            Cambium-Type: {schema: {$ref: "#/components/schemas/Type"}}
             Cambium-Expires-Ms: {$ref: "#/components/headers/Expires"}
           content:
             application/octet-stream:
@@ -75,6 +77,7 @@ paths:
       summary: Read a key, and return only the status and the headers of GET
       parameters:
         - $ref: "#/components/parameters/wait"
+        - $ref: "#/components/parameters/accept_collections"
       responses:
         "200": {description: The key has one value.}
         "300": {description: The key has concurrent versions.}
@@ -172,7 +175,7 @@ paths:
           schema: {type: boolean, default: false}
         - name: details
           in: query
-          description: Add the size, the number of siblings and the expiry time of each key.
+          description: Add the type, the size, the number of siblings and the expiry time of each key.
           schema: {type: boolean, default: false}
         - name: limit
           in: query
@@ -199,6 +202,7 @@ paths:
       operationId: batchGet
       summary: Read several keys, not as a snapshot
       parameters:
+        - $ref: "#/components/parameters/accept_collections"
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
         - $ref: "#/components/parameters/strict"
@@ -307,6 +311,13 @@ components:
         Wait up to this long, at most ten minutes, until If-None-Match holds. The status is 304 if it
         still does not. A key without a value has the ETag "absent". The reads are strict.
       schema: {$ref: "#/components/schemas/Duration"}
+    accept_collections:
+      name: accept_collections
+      in: query
+      description: >-
+        Return a hash, set, sorted set or list in the encoding of the Go package distrib/collection.
+        By default, reading one fails with INVALID_ARGUMENT.
+      schema: {type: boolean, default: false}
     ttl:
       name: ttl
       in: query
@@ -402,6 +413,7 @@ components:
       description: >-
         UTF-8 text. Other bytes, and text that would be much longer than base64, are in the field
         with the suffix _base64 instead.
+    Type: {type: string, enum: [string, hash, set, zset, list], description: JSON omits the type of a string.}
     Base64: {type: string, format: byte}
     Error:
       type: object
@@ -439,6 +451,7 @@ components:
       properties:
         key: {$ref: "#/components/schemas/Text"}
         key_base64: {$ref: "#/components/schemas/Base64"}
+        type: {$ref: "#/components/schemas/Type"}
         size: {type: integer, description: The bytes of all siblings.}
         siblings: {type: integer}
         expires_ms: {type: integer, format: int64, description: The time at which the last value expires.}
@@ -456,6 +469,7 @@ components:
       properties:
         value: {$ref: "#/components/schemas/Text"}
         value_base64: {$ref: "#/components/schemas/Base64"}
+        type: {$ref: "#/components/schemas/Type"}
         deleted: {type: boolean, description: The version is a delete or has expired.}
         written_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}
         expires_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}

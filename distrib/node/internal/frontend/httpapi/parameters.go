@@ -38,6 +38,8 @@ type parameters struct {
 	condition condition
 	retryID   operationID // nil without an Idempotency-Key
 
+	acceptCollections bool
+
 	prefix, start, end []byte
 	reverse, details   bool
 	limit              int
@@ -45,7 +47,9 @@ type parameters struct {
 }
 
 // significantHeaders change the meaning of a write, so a write must not ignore them.
-var significantHeaders = []string{"If-Match", "If-None-Match", "Idempotency-Key", "If-Unmodified-Since", "Content-Range", "Content-Encoding", contextHeader}
+var significantHeaders = []string{
+	"If-Match", "If-None-Match", "Idempotency-Key", "If-Unmodified-Since", "Content-Range", "Content-Encoding", contextHeader, typeHeader,
+}
 
 func parseParameters(r *http.Request, route route) (parameters, error) {
 	p := parameters{timeout: defaultTimeout, limit: defaultLimit}
@@ -122,6 +126,8 @@ func (p *parameters) set(name, text string) (err error) {
 		p.end = []byte(text)
 	case "reverse":
 		p.reverse, err = parseBool(text)
+	case "accept_collections":
+		p.acceptCollections, err = parseBool(text)
 	case "details":
 		p.details, err = parseBool(text)
 	case "limit":

@@ -21,7 +21,8 @@ type call struct {
 	done func()
 
 	opInfo
-	causalContext vclock.Clock // the context that the client sent with a write
+	causalContext     vclock.Clock // the context that the client sent with a write
+	acceptCollections bool         // as in the request
 
 	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
 	reserved bool // the call has waited for the memory of its response
@@ -87,8 +88,12 @@ func (c *call) getResponse(r core.Record, seen vclock.Clock, now int64) *api.Get
 	return &api.GetResponse{Siblings: siblingsProto(c.namespace, r, now), Context: core.AppendContext(nil, c.key, seen)}
 }
 
-// finishGet ends a successful get.
+// finishGet ends a get that has read the key.
 func (c *call) finishGet(g *api.GetResponse) {
+	if err := checkAccepted(c.acceptCollections, c.userKey(), g.Siblings); err != nil {
+		c.fail(err)
+		return
+	}
 	if o := c.server.opts.Operations; o != nil && len(g.Siblings) > 0 {
 		o.Found(len(g.Siblings))
 	}

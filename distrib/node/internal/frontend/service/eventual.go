@@ -18,7 +18,7 @@ func (c *call) reserve(q *api.ReserveRequest) (cancel func(cause error)) {
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, writeName(q.GetDelete()), q, q.GetLevel(), s.opts.Now())
 	at, refused := s.timestamp()
-	v, valueErr := reservedValue(q, now.Latest, at)
+	v, valueErr := s.reservedValue(q, now.Latest, at)
 	o, err := c.writeOptions(q, now)
 	if err == nil && c.linearizable {
 		err = errLinearizableTicket
@@ -77,6 +77,9 @@ func (c *call) writeEventual(q writeRequest, v distrib.Value, o quorum.WriteOpti
 	default:
 		digest := sha256.Sum256(v.Data)
 		ticket, err = s.decodeTicket(q.GetTicket(), c.key, digest[:])
+	}
+	if err == nil && ticket.Version.Value.Type != v.Type {
+		err = invalid("the ticket is for a %s, but the value is a %s: pass the same type to Reserve and Put", ticket.Version.Value.Type, v.Type)
 	}
 	if err != nil {
 		c.fail(err)

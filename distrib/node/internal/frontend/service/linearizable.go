@@ -103,6 +103,10 @@ func requestChecksum(op register.Operation, ttlMs uint64, digest []byte) uint32 
 	if len(digest) > 0 {
 		return checksumOf(fields, digest)
 	}
+	if op.HasCollection() { // a retry of any other write may reach a node of release 0.2.0
+		fields = append(fields, "types"...)
+		fields = append(fields, byte(op.ExpectType), byte(op.Value.Type))
+	}
 	fields = op.Context.Append(append(fields, byte(op.If)))
 	fields = binary.AppendUvarint(fields, uint64(len(op.Expect)))
 	return checksumOf(fields, op.Expect, op.Value.Data)
@@ -157,8 +161,12 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.Clock {
 
 // mismatch returns the Failure for a write whose context does not cover the current versions.
 func (c *call) mismatch(r *linear.Result) *api.Failure {
+	current := c.current(r)
+	if err := checkAccepted(c.acceptCollections, c.userKey(), current.Siblings); err != nil {
+		return c.server.failure(c.ctx, c.opInfo, err)
+	}
 	return &api.Failure{
-		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: c.current(r),
+		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: current,
 		Message:    c.op + " " + quoteKey(c.userKey()) + ": the key has changed since the context was read; outcome FAILED",
 		Suggestion: "kvctl get " + c.cliArgs() + ", then repeat the write with the context from that get",
 	}
@@ -169,9 +177,10 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	now, clockErr := s.opts.Time.Now()
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
+	c.acceptCollections = q.GetAcceptCollections()
 	c.recordTraffic(hotkey.Write, len(q.GetValue()))
 	at, refused := s.timestamp()
-	op, err := swapOperation(q, c.key, now.Latest, at)
+	op, err := s.swapOperation(q, c.key, now.Latest, at)
 	idErr := c.identify(&op, q)
 	if err = cmp.Or(keyErr, refused, err, clockErr, idErr, checkTTL(now, q.GetTtlMs(), true)); err != nil {
 		c.fail(err)
@@ -184,8 +193,17 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 
 func (c *call) handleSwapResult(r *linear.Result) {
 	mismatch := mismatches[r.Verdict]
+	current := c.current(r)
+	if err := checkAccepted(c.acceptCollections, c.userKey(), current.Siblings); err != nil {
+		if mismatch != api.CompareAndSwapResponse_NONE {
+			c.fail(err)
+			return
+		}
+		// An applied swap must succeed. Its context must not cover a value that it does not show.
+		current = &api.GetResponse{Version: r.Version, Context: core.AppendContext(nil, c.key, vclock.Clock{})}
+	}
 	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
-		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: c.current(r), OpId: r.Op[:],
+		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: current, OpId: r.Op[:],
 	}}
 	c.done()
 }

@@ -32,6 +32,7 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 	s := c.server
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "get", q, q.GetLevel(), s.opts.Now())
+	c.acceptCollections = q.GetAcceptCollections()
 	o, err := readOptions(q)
 	_, clockErr := s.opts.Time.Now()
 	if err = cmp.Or(keyErr, err, clockErr); err != nil {
@@ -97,7 +98,7 @@ func (c *call) quorumResponse(r *quorum.ReadResult, err error) (*api.GetResponse
 func (c *call) put(q *api.PutRequest) (cancel func(cause error)) {
 	now, clockErr := c.server.opts.Time.Now()
 	at, refused := c.server.timestamp()
-	v, err := valueOf(q, now.Latest, at)
+	v, err := c.server.valueOf(q, now.Latest, at)
 	return c.write(q, v, q.GetTtlMs(), now, cmp.Or(refused, err, clockErr))
 }
 
@@ -123,6 +124,7 @@ func (c *call) write(q writeRequest, v distrib.Value, ttlMs uint64, now clockoff
 	s := c.server
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, writeName(v.Deleted), q, q.GetLevel(), s.opts.Now())
+	c.acceptCollections = q.GetAcceptCollections()
 	c.recordTraffic(hotkey.Write, len(v.Data))
 	o, err := c.writeOptions(q, now)
 	if err = cmp.Or(keyErr, err, valueErr, checkTTL(now, ttlMs, c.linearizable || o.W != 1)); err != nil {

@@ -92,13 +92,19 @@ type writeRequest interface {
 	versionedRequest
 	identifiedRequest
 	GetTicket() []byte
+	GetAcceptCollections() bool
 }
 
 // reservedValue returns the value that q describes, without its bytes. now and at are as in
 // valueOf.
-func reservedValue(q *api.ReserveRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
+func (s *Server) reservedValue(q *api.ReserveRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
 	v = distrib.Value{Deleted: q.GetDelete(), Time: at}
+	v.Type, err = s.typeOf(q.GetType())
 	switch n := len(q.GetValueSha256()); {
+	case err != nil:
+		return v, err
+	case v.Deleted && v.Type != distrib.TypeString:
+		return v, invalid("delete cannot be combined with a type (%s)", v.Type)
 	case v.Deleted && (n > 0 || q.GetTtlMs() > 0 || q.GetExpiresMs() != 0):
 		return v, invalid("delete cannot be combined with value_sha256, ttl_ms or expires_ms")
 	case !v.Deleted && n != sha256.Size:
@@ -109,9 +115,9 @@ func reservedValue(q *api.ReserveRequest, now time.Time, at distrib.Timestamp) (
 }
 
 // swapOperation converts a compare-and-swap request. now and at are as in valueOf.
-func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
+func (s *Server) swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
 	op = register.Operation{Kind: register.Put, AllowUncommitted: q.GetUncommitted(), Attempt: q.GetAttempt()}
-	if op.Value, err = valueOf(q, now, at); err != nil {
+	if op.Value, err = s.valueOf(q, now, at); err != nil {
 		return op, err
 	}
 	if q.GetDelete() {
@@ -144,7 +150,11 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 	if op.If == register.Always || (op.If == register.IfAbsent && !q.GetExpectAbsent()) || (op.If == register.IfExists && !q.GetExpectExists()) {
 		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
 	}
-	return op, nil
+	if op.If != register.IfValue && q.GetExpectType() != api.ValueType_STRING {
+		return op, invalid("expect_type is %s, but it applies only to expect_value", q.GetExpectType())
+	}
+	op.ExpectType, err = s.typeOf(q.GetExpectType())
+	return op, err
 }
 
 func opID(b []byte) (id distrib.OpID, err error) {
@@ -160,15 +170,19 @@ func opID(b []byte) (id distrib.OpID, err error) {
 // valueRequest is the common part of a put and a compare-and-swap request.
 type valueRequest interface {
 	GetValue() []byte
+	GetType() api.ValueType
 	GetTtlMs() uint64
 	GetExpiresMs() int64
 }
 
 // valueOf validates and returns the value that q writes. The TTL starts at now, and at is the
 // value's timestamp.
-func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
+func (s *Server) valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
 	v = distrib.Value{Data: q.GetValue(), Time: at}
-	if err := distrib.CheckValue(v.Data); err != nil {
+	if v.Type, err = s.typeOf(q.GetType()); err != nil {
+		return v, err
+	}
+	if err := core.CheckData(v.Type, v.Data); err != nil {
 		return v, invalid("%s", err)
 	}
 	v.Expires, err = expiryOf(q.GetTtlMs(), q.GetExpiresMs(), now)

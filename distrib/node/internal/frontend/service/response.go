@@ -28,6 +28,7 @@ func siblingsProto(ns *core.Namespace, r core.Record, now int64) (list []*api.Si
 // clients need it only to compare several siblings.
 func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
 	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dotProto(s.Dot)}
+	out.Type = api.ValueType(s.Value.Type)
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
 	}

@@ -150,11 +150,15 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	if p.namespace.LastWriteWins() {
 		visible = core.Latest(r)
 	}
-	if _, live := core.AsOf(visible, p.now); live == 0 {
+	current, live := core.AsOf(visible, p.now)
+	if live == 0 {
 		return nil
 	}
 	token := ring.TokenOf(stored).Hi
-	e := p.entry(stored, token, r)
+	e := p.entry(stored, token, r, latestType(current))
+	if err := checkAccepted(p.request.GetAcceptCollections(), e.Key, e.Siblings); err != nil {
+		return err
+	}
 	size := e.SizeVT()
 	if n := len(p.entries); n == pageKeys || (n > 0 && p.bytes+size > pageBytes) {
 		if err := p.flush(); err != nil {
@@ -172,7 +176,7 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 }
 
 // entry returns as much of a live key as the request asks for.
-func (p *scanPage) entry(stored []byte, token uint64, r core.Record) *api.ScanEntry {
+func (p *scanPage) entry(stored []byte, token uint64, r core.Record, latest api.ValueType) *api.ScanEntry {
 	key, _ := p.namespace.Cut(stored)
 	if p.visit != nil {
 		p.visit(key, siblingsProto(p.namespace, r, p.now))
@@ -186,7 +190,7 @@ func (p *scanPage) entry(stored []byte, token uint64, r core.Record) *api.ScanEn
 			return &api.ScanEntry{Known: uint32(i + 1)}
 		}
 	}
-	e := &api.ScanEntry{Key: key, Token: token}
+	e := &api.ScanEntry{Key: key, Token: token, Type: latest}
 	if !p.request.GetKeysOnly() {
 		e.Siblings, e.Context = contents()
 	}

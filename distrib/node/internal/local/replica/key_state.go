@@ -223,7 +223,7 @@ func (r *Replica) canInline(head []byte, k *keyState) (bool, error) {
 	for i, s := range k.head.Record {
 		a, v := &accepted[i], &s.Value
 		if a.Op != s.Op || a.Past.Compare(s.Past) != vclock.Equal || a.Value.Time != v.Time || a.Value.Expires != v.Expires ||
-			a.Value.Deleted != v.Deleted || a.Value.Dropped != v.Dropped {
+			a.Value.Deleted != v.Deleted || a.Value.Dropped != v.Dropped || a.Value.Type != v.Type {
 			return false, nil
 		}
 		var err error

@@ -52,6 +52,10 @@ func addRecordSamples(s testenv.Samples) {
 		r := &core.MergeRequest{Key: frozenKey, Record: frozenRecord, Sync: sync, HintFor: 3}
 		testenv.AddSample(s, "merge/"+name, r, (*mergeRequest)(r).append(nil), decodeMerge)
 	}
+	typed := &core.MergeRequest{Key: frozenKey, Record: core.Record{
+		{Dot: frozenDot(7), Past: frozenPast, Value: distrib.Value{Data: []byte("members"), Type: distrib.TypeHash, Time: 11}},
+	}}
+	testenv.AddSample(s, "merge/collection", typed, (*mergeRequest)(typed).append(nil), decodeMerge)
 	testenv.AddSample(s, "merge reply", 200, mergeReply(200).append(nil), decodeMergeReply)
 	for name, r := range map[string]*core.ReadRequest{
 		"digest":     {Key: frozenKey, Digest: true, Acceptor: core.AcceptorIgnored, HintFor: 3, MaxBytes: 1000},

@@ -178,7 +178,11 @@ func backupRecord(k quorum.ExportEntry) *api.BackupRecord {
 	for i, v := range k.Record {
 		s := &api.BackupSibling{Number: uint32(i + 1), Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Time: uint64(v.Value.Time)}
 		if v.Value.Dropped { // as a client sees it
-			s.Deleted, s.ExpiresMs = true, 0
+			s.Deleted = true
+			s.ExpiresMs = 0
+		} else if v.Value.Type != distrib.TypeString {
+			s.Type = api.ValueType(v.Value.Type)
+			s.Deleted = true // makes release 0.2.0 refuse it; see api.BackupSibling
 		}
 		if v.Op != (distrib.OpID{}) {
 			s.OpId = v.Op[:]

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
@@ -65,7 +66,7 @@ func (s *Service) BeginRestore(ctx context.Context, q *api.BeginRestoreRequest) 
 	if err != nil {
 		return nil, err
 	}
-	r := &api.BeginRestoreResponse{}
+	r := &api.BeginRestoreResponse{AcceptsCollections: s.Topology().ClusterVersion() >= version.V14}
 	if current != nil {
 		r.Resumed, r.Shards, r.RestoreId = current.Importing, current.Shards, current.Node
 	}
@@ -98,7 +99,7 @@ func (s *Service) beginRestoreInto(ctx context.Context, q *api.BeginRestoreReque
 		return nil, err
 	}
 	err := s.update(ctx, func(t *core.Topology) (*core.Topology, error) {
-		r = &api.BeginRestoreResponse{}
+		r = &api.BeginRestoreResponse{AcceptsCollections: t.ClusterVersion() >= version.V14}
 		current, err := unfinishedRestore(t, q)
 		if current != nil {
 			r.Resumed, r.Shards, r.RestoreId = true, current.Shards, current.Node
@@ -288,7 +289,7 @@ func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.Import
 	page := make([]core.PageEntry, len(q.Records))
 	for i, r := range q.Records {
 		if page[i].Key, err = restoredKey(t, r); err == nil {
-			page[i].Record, err = restoredRecord(r, actor)
+			page[i].Record, err = restoredRecord(r, actor, t.ClusterVersion())
 		}
 		if err != nil {
 			return nil, status.Errorf(codes.InvalidArgument, "record of %.80q: %v", r.GetKey(), err)
@@ -337,27 +338,32 @@ func restoredKey(t *core.Topology, r *api.BackupRecord) ([]byte, error) {
 }
 
 // restoredRecord validates r and returns its siblings as concurrent versions of actor.
-func restoredRecord(r *api.BackupRecord, actor vclock.Actor) (record core.Record, err error) {
+func restoredRecord(r *api.BackupRecord, actor vclock.Actor, clusterVersion uint32) (record core.Record, err error) {
 	last := uint32(0)
 	for _, m := range r.Siblings {
 		s := distrib.Sibling{
 			Dot:   vclock.Dot{Actor: actor, Counter: uint64(m.Number)},
-			Value: distrib.Value{Data: m.Value, Deleted: m.Deleted, Expires: m.ExpiresMs, Time: distrib.Timestamp(m.Time)},
+			Value: distrib.Value{Data: m.Value, Expires: m.ExpiresMs, Time: distrib.Timestamp(m.Time)},
 		}
+		s.Value.Deleted = m.Deleted && m.Type == api.ValueType_STRING
+		s.Value.Type, err = core.ParseType(int32(m.Type), clusterVersion)
 		switch {
+		case err != nil:
+			return nil, err
 		case m.Number <= last:
 			return nil, fmt.Errorf("sibling %d follows sibling %d, want ascending numbers from 1", m.Number, last)
-		case m.Deleted && len(m.Value) > 0:
+		case s.Value.Deleted && len(m.Value) > 0:
 			return nil, errors.New("a tombstone has a value")
 		case len(m.OpId) == len(s.Op):
 			s.Op = distrib.OpID(m.OpId)
 		case len(m.OpId) > 0:
 			return nil, fmt.Errorf("op_id of %d bytes, want %d", len(m.OpId), len(s.Op))
 		}
-		if err := distrib.CheckValue(m.Value); err != nil {
+		if err := core.CheckData(s.Value.Type, m.Value); err != nil {
 			return nil, err
 		}
-		record, last = append(record, s), m.Number
+		record = append(record, s)
+		last = m.Number
 	}
 	return record, nil
 }

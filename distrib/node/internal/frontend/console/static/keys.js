@@ -2,6 +2,7 @@
 
 import { api, session, watch } from './api.js';
 import { download, fromBase64, percentEncode, textToKey, valueView } from './bytes.js';
+import { collectionView } from './collection.js';
 import { badge, card, empty, field, form, h, message, render, setOptions } from './dom.js';
 import { duration, size } from './format.js';
 import { keyTable } from './listing.js';
@@ -49,7 +50,7 @@ function keyInspector(namespace, key, refresh) {
   const [versions, replicas] = [h('div', { id: 'versions' }), h('div', { id: 'replicas' })];
   const writer = writeCard(namespace, key, refresh);
   // A read of one replica repairs nothing, so the inspector still shows replicas that differ.
-  const path = `/v1/kv/${percentEncode(key)}?consistency=one${namespace && `&namespace=${encodeURIComponent(namespace)}`}`;
+  const path = `/v1/kv/${percentEncode(key)}?accept_collections=true&consistency=one${namespace && `&namespace=${encodeURIComponent(namespace)}`}`;
   const closed = new AbortController();
   const query = `${new URLSearchParams({ namespace })}&key=${percentEncode(key)}`;
   const failure = h('div', { role: 'status' });
@@ -64,7 +65,7 @@ function keyInspector(namespace, key, refresh) {
       },
     }, label);
     const expand = (bytes) => {
-      whole = { id: v.id, view: valueView(bytes, bytes.length, Infinity, true) };
+      whole = { id: v.id, view: v.type ? collectionView(v.type, bytes) : valueView(bytes, bytes.length, Infinity, true) };
       refresh();
     };
     const [live, cut, conflict] = [isLive(v), fromBase64(v.preview).length < v.size, hasConflict(report)];
@@ -72,8 +73,8 @@ function keyInspector(namespace, key, refresh) {
     return h('div.version', null, expanded ? whole.view.map((e) => e && e.cloneNode(true)) : value(v, 2048, true), facts(v, report.now),
       h('div.row', null,
         conflict && writable && h('button.small.keep', { onclick: () => writer.keep(v, report.context) }, live ? 'Keep this value' : 'Delete the key'),
-        live && writable && v.size >= 0 && (cut || conflict) && action('edit', 'Edit', (bytes) => writer.edit(report, v, bytes)),
-        live && cut && !expanded && action('expand', 'Show all', expand),
+        live && writable && !v.type && v.size >= 0 && (cut || conflict) && action('edit', 'Edit', (bytes) => writer.edit(report, v, bytes)),
+        live && (cut || (v.size < 0 && Boolean(v.type))) && !expanded && action('expand', 'Show all', expand),
         live && action('download', 'Download', (bytes) => download(key, bytes))));
   }
 
@@ -122,6 +123,7 @@ function versionsCard(report, versionView) {
 function value(v, limit, indent) {
   if (!isLive(v)) return h('p.absent', null, v.deleted ? 'Deleted' : 'Expired');
   if (v.size < 0) return h('p.absent', null, 'No preview: the key holds more than 1 MiB');
+  if (v.type) return collectionView(v.type, fromBase64(v.preview).subarray(0, limit));
   if (v.size === 0) return h('p.absent', null, 'Empty value');
   return valueView(fromBase64(v.preview), v.size, limit, indent);
 }

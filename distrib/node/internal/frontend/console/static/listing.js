@@ -22,6 +22,7 @@ export function keyTable(namespace, prefix, cursor) {
     const ttl = k.expires_ms > cluster.now ? duration(k.expires_ms - cluster.now) : 'Expired';
     return [
       [keyLink(namespace, k.key_base64 ? fromBase64(k.key_base64) : utf8(k.key)),
+        k.type !== undefined && [' ', badge('notice', k.type)],
         k.siblings > 1 && [' ', badge('warning', `${k.siblings} siblings`)]],
       size(k.size),
       k.expires_ms ? ttl : h('span.note', null, 'None'),

@@ -55,17 +55,18 @@ export function writeCard(namespace, key, refresh) {
 
   // load fills the form with a version of report. Without bytes, the form can only delete the key.
   function load(report, version, bytes) {
-    base = { state: stateOf(report), expires: version?.expires ?? '0', encoding: bytes && editable(bytes) };
+    base = { state: stateOf(report), expires: version?.expires ?? '0', encoding: bytes && editable(bytes), type: version?.type };
     value.value = base.encoding?.text ?? '';
     format.hidden = !base.encoding?.plain || formatJSON(value.value) === null;
     expiry.value = 'keep';
   }
 
   // follow loads the current value, unless the user has to choose it or the report lacks a part.
+  // It loads no collection, because the form writes strings.
   function follow() {
     const version = latest.versions.find(isLive);
     const bytes = fromBase64(version?.preview);
-    const whole = !version || (latest.versions.length === 1 && bytes.length === version.size);
+    const whole = !version || (latest.versions.length === 1 && !version.type && bytes.length === version.size);
     load(latest, version, whole ? bytes : null);
     pinned = false;
     show();
@@ -81,7 +82,8 @@ export function writeCard(namespace, key, refresh) {
     discard.hidden = !pinned;
     remove.hidden = !base.state;
     render(save, base.state && latest.versions.length > 1 ? 'Replace the siblings' : 'Save');
-    render(note, base.encoding ? base.encoding.note : 'Press Edit below a value of up to 1 MiB to start from it.');
+    const hint = base.type ? `Change a ${base.type} with a Redis client.` : 'Press Edit below a value of up to 1 MiB to start from it.';
+    render(note, base.encoding ? base.encoding.note : hint);
     render(warning, !fields.disabled && base.state !== stateOf(latest) && message('warning',
       'The key has changed since you began to edit it. Discard starts again from its current value.'));
   }

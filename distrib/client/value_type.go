@@ -1,0 +1,33 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// ErrWrongType means that a key holds a collection where a string was needed. It also means that
+// the key of a SplitCounter, a SplitSet or one of their shards holds a different kind of value.
+// That value was not changed. The error also matches ErrInvalid.
+var ErrWrongType = errors.New("wrong type")
+
+// checkStrings returns the error of the operation op if any sibling is a collection.
+func (i *Item) checkStrings(op string) error {
+	for _, s := range i.Siblings {
+		if s.Value.Type != distrib.TypeString {
+			return invalid(op, i.Key, fmt.Errorf("%w: it holds a %s, not a string", ErrWrongType, s.Value.Type))
+		}
+	}
+	return nil
+}
+
+// checkType returns an error unless the nodes support t. The client cannot leave that to them,
+// because a node of release 0.2.0 would ignore the type and store a string.
+func (c *Client) checkType(t distrib.Type) error {
+	if t != distrib.TypeString && !c.hasCollections.Load() {
+		return core.ErrCollectionsNeedUpgrade
+	}
+	return nil
+}
