@@ -47,7 +47,7 @@ var settings = map[string]string{
 func configGet(_ *conn, patterns [][]byte) (command.Reply, error) {
 	found := command.Map()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		if slices.ContainsFunc(patterns, func(p []byte) bool { return matchGlob([]byte(command.Name(p)), []byte(name)) }) {
+		if slices.ContainsFunc(patterns, func(p []byte) bool { return command.MatchGlob([]byte(command.Name(p)), []byte(name)) }) {
 			found.Items = append(found.Items, command.Text(name), command.Text(settings[name]))
 		}
 	}

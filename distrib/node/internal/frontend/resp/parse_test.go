@@ -88,16 +88,3 @@ func FuzzParser(f *testing.F) {
 		})
 	})
 }
-
-func TestGlob(t *testing.T) {
-	for _, c := range []struct {
-		pattern, text string
-		want          bool
-	}{
-		{"*", "a/b", true}, {"a*c", "abcbc", true}, {"a*c", "abcb", false}, {"h?llo", "h\xffllo", true}, {"?", "", false},
-		{"[a-c]x", "bx", true}, {"[^a-c]x", "bx", false}, {`[\]]`, "]", true}, {`\*`, "a", false}, {`\*`, "*", true}, {"[ab", "b", true},
-		{strings.Repeat("a*", 500) + "b", strings.Repeat("a", 1000), false},
-	} {
-		require.Equal(t, c.want, matchGlob([]byte(c.pattern), []byte(c.text)), "%.20s against %.20s", c.pattern, c.text)
-	}
-}

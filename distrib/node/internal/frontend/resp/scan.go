@@ -19,13 +19,10 @@ const (
 	// A cursor is the upper 53 bits of the next token, so that it is exact as a JavaScript number.
 	cursorShift = 64 - 53
 
-	defaultScanCount, maxScanCount = 10, 4096
-	maxPatternBytes                = 2 * distrib.MaxKeyBytes
+	maxScanCount = 4096
 	// A call of SCAN ends with the first response after maxScanTime or maxScanBytes, even if the
 	// replicas have only skipped deleted keys and those of other namespaces.
 	maxScanTime, maxScanBytes = 100 * time.Millisecond, 128 << 10
-
-	errLongPattern command.Error = "ERR the pattern exceeds the limit of 2048 bytes"
 )
 
 // errPageFull stops the scan of a SCAN command.
@@ -67,40 +64,6 @@ func (c *conn) scanRequest() *api.ScanRequest {
 	return &api.ScanRequest{Namespace: c.namespace(), KeysOnly: true}
 }
 
-// scanOptions holds the options of SCAN.
-type scanOptions struct {
-	pattern []byte
-	count   int64
-	keyType string
-}
-
-func parseScanOptions(args [][]byte) (o scanOptions, err error) {
-	o = scanOptions{pattern: []byte("*"), count: defaultScanCount, keyType: "string"}
-	for option := range slices.Chunk(args, 2) {
-		switch name := command.Name(option[0]); {
-		case len(option) < 2:
-			return o, command.ErrSyntax
-		case name == "match":
-			o.pattern = option[1]
-		case name == "type":
-			o.keyType = command.Name(option[1])
-		case name == "count":
-			if o.count, err = command.ParseInt(option[1]); err != nil {
-				return o, err
-			}
-		default:
-			return o, command.ErrSyntax
-		}
-	}
-	switch {
-	case o.count < 1:
-		return o, command.ErrSyntax
-	case len(o.pattern) > maxPatternBytes:
-		return o, errLongPattern
-	}
-	return o, nil
-}
-
 // scanPage implements SCAN. As in Redis, COUNT is the number of keys examined and not of those that
 // match.
 func (c *conn) scanPage(args [][]byte) (command.Reply, error) {
@@ -108,14 +71,14 @@ func (c *conn) scanPage(args [][]byte) (command.Reply, error) {
 	if err != nil {
 		return command.Null, errors.New("invalid cursor")
 	}
-	o, err := parseScanOptions(args[1:])
+	o, err := command.ParseScanOptions(args[1:], true)
 	if err != nil {
 		return command.Null, err
 	}
-	entries, next, err := c.entriesFrom(cursor, int(min(o.count, maxScanCount)))
+	entries, next, err := c.entriesFrom(cursor, int(min(o.Count, maxScanCount)))
 	keys := command.Array()
 	for _, e := range entries {
-		if o.keyType == "string" && matchGlob(o.pattern, e.Key) {
+		if (o.Type == nil || *o.Type == distrib.Type(e.Type).String()) && command.MatchGlob(o.Pattern, e.Key) {
 			keys.Items = append(keys.Items, command.Bulk(e.Key))
 		}
 	}
@@ -157,13 +120,13 @@ func (c *conn) entriesFrom(cursor uint64, count int) (entries []*api.ScanEntry, 
 
 func (c *conn) keys(args [][]byte) (command.Reply, error) {
 	pattern := args[0]
-	if len(pattern) > maxPatternBytes {
-		return command.Null, errLongPattern
+	if err := command.CheckPattern(pattern); err != nil {
+		return command.Null, err
 	}
 	q, keys, memory := c.scanRequest(), command.Array(), claim{memory: c.arguments.memory}
-	q.Prefix = literalPrefix(pattern)
+	q.Prefix = command.LiteralPrefix(pattern)
 	err := c.scan(c.server.closing, q, func(e *api.ScanEntry) error {
-		if !matchGlob(pattern, e.Key) {
+		if !command.MatchGlob(pattern, e.Key) {
 			return nil
 		}
 		keys.Items = append(keys.Items, command.Bulk(e.Key))
@@ -175,7 +138,7 @@ func (c *conn) keys(args [][]byte) (command.Reply, error) {
 func (c *conn) randomKey([][]byte) (command.Reply, error) {
 	// The second pass starts at the beginning of the ring.
 	for cursor, passes := rand.Uint64()>>cursorShift, 0; passes < 2; {
-		entries, next, err := c.entriesFrom(cursor, defaultScanCount)
+		entries, next, err := c.entriesFrom(cursor, command.DefaultScanCount)
 		switch {
 		case err != nil:
 			return command.Null, err

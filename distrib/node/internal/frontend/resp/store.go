@@ -68,7 +68,8 @@ func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 		at := distrib.Timestamp(v.Time)
 		k.time = max(k.time, at)
 		if !v.Deleted && at >= k.valueTime {
-			k.Exists, k.Value, k.Expires, k.valueTime = true, v.Value, v.ExpiresMs, at
+			k.Entry = command.Entry{Exists: true, Type: distrib.Type(v.Type), Value: v.Value, Expires: v.ExpiresMs, Now: k.Now}
+			k.valueTime = at
 		}
 	}
 	return k, err
@@ -84,7 +85,7 @@ func (s *store) get(ctx context.Context, at location, level *api.Level, reserve 
 			return shortage == nil
 		})
 	}
-	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level}
+	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level, AcceptCollections: true}
 	r, err := withRetries(ctx, s.retries, commandTimeout, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
 	if err != nil {
 		return state{}, cmp.Or(shortage, err)
@@ -92,7 +93,7 @@ func (s *store) get(ctx context.Context, at location, level *api.Level, reserve 
 	return s.stateOf(r)
 }
 
-// overwrite stores e, whatever the key's state.
+// overwrite stores e, which is a string or absent, whatever the key's state.
 func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry, deadline time.Time) error {
 	q := &api.PutRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level, Value: e.Value}
 	deadline = deadline.Add(transferTime(e))
@@ -159,7 +160,7 @@ func (s *store) swap(ctx context.Context, at location, k *state, attempt int, ti
 	return withRetries(ctx, s.retries, timeout+transferTime(&k.Entry), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
 		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
 			Namespace: at.namespace, Key: []byte(at.key), Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: k.context},
-			Value: k.Value, Delete: !k.Exists, ExpiresMs: k.Expires,
+			Value: k.Value, Type: api.ValueType(k.Type), Delete: !k.Exists, ExpiresMs: k.Expires, AcceptCollections: true,
 			OpId: id[:], Since: uint64(since), Retried: retried, Attempt: uint32(attempt),
 		})
 	})

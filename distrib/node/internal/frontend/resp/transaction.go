@@ -146,7 +146,7 @@ func (c *conn) exec() (whole operation, err error) {
 // apply implements operation.apply. As in Redis, a command that fails does not stop the others.
 func (t *transaction) apply(k *state, reserve reserveFunc) (command.Reply, error) {
 	if w := t.watched; w != nil && (k.version != w.version || string(k.context) != w.context || k.Exists != w.exists) {
-		return command.Reply{Kind: command.KindNullArray}, nil
+		return command.NullArray, nil
 	}
 	replies, size, began := make([]command.Reply, len(t.operations)), 0, time.Now()
 	for i, op := range t.operations {

@@ -31,10 +31,12 @@ func TestRedisClients(t *testing.T) {
 	t.Run("redis-cli and redis-benchmark", func(t *testing.T) { testCommandLineClients(t, first) })
 	t.Run("node", func(t *testing.T) { testNodeClients(t, first, second) })
 	t.Run("Laravel", func(t *testing.T) { testCacheFramework(t, first, "php", "testdata/laravel.php") })
+	t.Run("Symfony Lock", func(t *testing.T) { testCacheFramework(t, first, "php", "testdata/symfony.php") })
+	t.Run("limits", func(t *testing.T) { testCacheFramework(t, second, "/usr/bin/python3", "testdata/moving_window.py") })
 	t.Run("django-redis", func(t *testing.T) { testCacheFramework(t, second, "/usr/bin/python3", "testdata/django_cache.py") })
 }
 
-// testCacheFramework runs a program that fills and clears a cache in database 1. The program uses
+// testCacheFramework runs a program that uses and then clears database 1. The program uses
 // Debian's packages, which .ci/tools deploy installs.
 func testCacheFramework(t *testing.T, addr, interpreter, program string) {
 	testenv.Acceptance(t)
@@ -62,6 +64,15 @@ func testGoClients(t *testing.T, first, second string) {
 	require.NoError(t, a.Set(t.Context(), "go", "1", time.Hour).Err())
 	require.EqualValues(t, 2, b.Incr(t.Context(), "go").Val())
 	require.Positive(t, a.TTL(t.Context(), "go").Val())
+
+	type user struct {
+		Name   string `redis:"name"`
+		Visits int    `redis:"visits"`
+	}
+	var scanned user
+	require.NoError(t, a.HSet(t.Context(), "go-user", user{"ada", 3}).Err())
+	require.NoError(t, b.HGetAll(t.Context(), "go-user").Scan(&scanned))
+	require.Equal(t, user{"ada", 3}, scanned)
 
 	// A load balancer may send SCRIPT LOAD and EVALSHA to different nodes.
 	sha, err := a.ScriptLoad(t.Context(), "return redis.call('get', KEYS[1])").Result()

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,13 +25,15 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// redisInput is an INCR, a GET, the SET NX that takes a lock, or the script that releases it.
+// redisInput is an increment, a read, a push, a pop, the SET NX that takes a lock, or the script
+// that releases it.
 type redisInput struct{ name, key, value string }
 
 // unknownReply is the output of a command that may have been applied.
 const unknownReply = "?"
 
-// redisModel is one key of Redis. Its state is the value, or "" if there is none.
+// redisModel is one key of Redis. Its state is the value, or "" if there is none. In a list, a
+// space follows each element.
 var redisModel = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, output any) (bool, any) {
@@ -42,6 +45,11 @@ var redisModel = porcupine.Model{
 			n, _ := strconv.Atoi(value)
 			value = strconv.Itoa(n + 1)
 			want = value
+		case in.name == "rpush":
+			value += in.value + " "
+			want = strconv.Itoa(strings.Count(value, " "))
+		case in.name == "lpop":
+			want, value, _ = strings.Cut(value, " ")
 		case in.name == "set" && value == "":
 			value, want = in.value, "true"
 		case in.name == "set":
@@ -108,9 +116,15 @@ func (h *redisHistory) record(cmd redis.Cmder, call time.Duration, err error) {
 func describeRedis(cmd redis.Cmder) (in redisInput, out string, recorded bool) {
 	arg := func(i int) string { return fmt.Sprint(cmd.Args()[i]) }
 	switch cmd.Name() {
-	case "get":
+	case "lrange":
+		return redisInput{"get", arg(1), ""}, strings.Join(append(cmd.(*redis.StringSliceCmd).Val(), ""), " "), true
+	case "rpush":
+		return redisInput{"rpush", arg(1), arg(2)}, fmt.Sprint(cmd.(*redis.IntCmd).Val()), true
+	case "lpop":
+		return redisInput{"lpop", arg(1), ""}, cmd.(*redis.StringCmd).Val(), true
+	case "get", "hget":
 		return redisInput{"get", arg(1), ""}, cmd.(*redis.StringCmd).Val(), true
-	case "incr":
+	case "incr", "hincrby":
 		return redisInput{"incr", arg(1), ""}, fmt.Sprint(cmd.(*redis.IntCmd).Val()), true
 	case "set":
 		return redisInput{"set", arg(1), arg(2)}, fmt.Sprint(cmd.(*redis.BoolCmd).Val()), true
@@ -128,11 +142,12 @@ func wasNotApplied(err error) bool {
 
 var notApplied = regexp.MustCompile("^(TRYAGAIN|NOSCRIPT|ERR not executed:) ")
 
-// redisWorkload increments counters and takes locks.
+// redisWorkload increments counters, uses a queue and takes locks.
 type redisWorkload struct {
 	redisHistory
-	holders                      sync.Map // has the name of each lock that a client holds
-	increments, pipelined, locks atomic.Int64
+	holders                       sync.Map // has the name of each lock that a client holds
+	increments, pipelined, locks  atomic.Int64
+	fieldIncrements, pushes, pops atomic.Int64
 }
 
 func (w *redisWorkload) newClient(addr string) *redis.Client {
@@ -145,6 +160,33 @@ func (w *redisWorkload) increment(c *redis.Client) {
 	if c.Incr(context.Background(), fmt.Sprint("counter", w.generation.Load())).Err() == nil {
 		w.increments.Add(1)
 	}
+}
+
+func (w *redisWorkload) useCollections(c *redis.Client) {
+	ctx := context.Background()
+	if c.HIncrBy(ctx, fmt.Sprint("hash", w.generation.Load()), "field", 1).Err() == nil {
+		w.fieldIncrements.Add(1)
+	}
+	c.RPush(ctx, fmt.Sprint("list", w.generation.Load()), w.pushes.Add(1))
+	if c.LPop(ctx, fmt.Sprint("list", w.generation.Load())).Err() == nil {
+		w.pops.Add(1)
+	}
+}
+
+// readAll adds the final state of every key to the history.
+func (w *redisWorkload) readAll(ctx context.Context, c *redis.Client) (err error) {
+	for generation := range w.generation.Load() + 1 {
+		reads := []redis.Cmder{c.HGet(ctx, fmt.Sprint("hash", generation), "field"), c.LRange(ctx, fmt.Sprint("list", generation), 0, -1)}
+		for _, key := range append([]string{"counter", "lock"}, pipelinedCounters...) {
+			reads = append(reads, c.Get(ctx, fmt.Sprint(key, generation)))
+		}
+		for _, read := range reads {
+			if read.Err() != redis.Nil {
+				err = errors.Join(err, read.Err())
+			}
+		}
+	}
+	return err
 }
 
 // pipelinedCounters are the keys of incrementInPipeline.
@@ -182,8 +224,8 @@ func (w *redisWorkload) lockAndUnlock(t *testing.T, c *redis.Client) {
 	}
 }
 
-// TestRedisIsLinearizable runs INCR, pipelines and redsync on every node, without client retries,
-// while nodes are killed and partitioned.
+// TestRedisIsLinearizable runs INCR, HINCRBY, RPUSH, LPOP, pipelines and redsync on every node,
+// without client retries, while nodes are killed and partitioned.
 func TestRedisIsLinearizable(t *testing.T) {
 	o := options(t, 3, 10, 4)
 	o.Clients, o.ThinkTime = 1, 20*time.Millisecond
@@ -191,7 +233,7 @@ func TestRedisIsLinearizable(t *testing.T) {
 	r, err := o.run(t.Context(), func(ctx context.Context, r *run) error {
 		running, stop := context.WithCancel(ctx)
 		var clients sync.WaitGroup
-		for i := range 15 {
+		for i := range 21 {
 			c := w.newClient(r.cluster.nodes[i%3].respAddr)
 			clients.Go(func() {
 				for ; running.Err() == nil; time.Sleep(10 * time.Millisecond) {
@@ -200,6 +242,8 @@ func TestRedisIsLinearizable(t *testing.T) {
 						w.increment(c)
 					case i < 12:
 						w.lockAndUnlock(t, c)
+					case i < 18:
+						w.useCollections(c)
 					default:
 						w.incrementInPipeline(t, c)
 					}
@@ -212,19 +256,15 @@ func TestRedisIsLinearizable(t *testing.T) {
 		clients.Wait()
 		c := w.newClient(r.cluster.nodes[0].respAddr)
 		defer c.Close()
-		for generation := range w.generation.Load() + 1 {
-			for _, key := range append([]string{"counter", "lock"}, pipelinedCounters...) {
-				if e := c.Get(ctx, fmt.Sprint(key, generation)).Err(); e != redis.Nil {
-					err = errors.Join(err, e)
-				}
-			}
-		}
-		return err
+		return errors.Join(err, w.readAll(ctx, c))
 	})
 	requireCorrect(t, r, err)
 	t.Logf("%d increments, %d in pipelines, %d locks, %d generations of keys", w.increments.Load(), w.pipelined.Load(), w.locks.Load(), w.generation.Load()+1)
 	require.NotZero(t, w.increments.Load())
 	require.NotZero(t, w.pipelined.Load())
+	t.Logf("%d increments of fields, %d pops", w.fieldIncrements.Load(), w.pops.Load())
+	require.NotZero(t, w.fieldIncrements.Load())
+	require.NotZero(t, w.pops.Load())
 	require.NotZero(t, w.locks.Load())
 	for key, history := range w.byKey {
 		require.Equal(t, porcupine.Ok, porcupine.CheckOperationsTimeout(redisModel, history, time.Minute), key)
@@ -242,4 +282,8 @@ func TestRedisModel(t *testing.T) {
 	require.False(t, linearizable(incr, incr, unknownReply, "3"), "an increment counted twice")
 	require.False(t, linearizable(incr, incr, "1", "1"), "an increment was lost")
 	require.False(t, linearizable(lock, lock, "true", "true"))
+	push := redisInput{name: "rpush", value: "a"}
+	require.True(t, linearizable(push, redisInput{name: "lpop"}, "1", "a"))
+	require.False(t, linearizable(push, redisInput{name: "lpop"}, "1", ""), "an element was lost")
+	require.False(t, linearizable(push, redisInput{name: "get"}, unknownReply, "a a "), "an element was pushed twice")
 }

@@ -90,6 +90,7 @@ func TestServer(t *testing.T) {
 		"commands": testCommands, "transactions": testTransactions, "scripts": testScripts, "script limits": testScriptLimits,
 		"scan": testScan, "concurrent updates": testConcurrentUpdates, "pipeline": testPipeline, "bad requests": testBadRequests,
 		"other clients": testOtherClients, "refused selection": testRefusedSelection, "databases": testDatabases, "large values": testLargeValues,
+		"collections": testCollections,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := connect(t, redis.Options{Addr: n.RESPAddr()})

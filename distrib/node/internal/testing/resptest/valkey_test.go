@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"net"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -32,6 +34,8 @@ func startValkey(t *testing.T) (addr string) {
 	return addrs[0]
 }
 
+var collectionCommand = regexp.MustCompile(`^([hlrz]|s(add|card|pop|rem|scan|.*member))`)
+
 // randomCommand returns a command on the key k, which is often invalid. Its expiry times are in the
 // past or far in the future, so that its reply does not depend on the clock.
 func randomCommand(rng *rand.Rand) (args []any) {
@@ -41,7 +45,7 @@ func randomCommand(rng *rand.Rand) (args []any) {
 	}
 	const values = ",0,1,-1,7,-3,12,01,+1, 1,1.5,abc,9223372036854775807,-9223372036854775808"
 	const times = "0,-1,5,x,4000000000000,5000000000000,9223372036854775807"
-	names := command.Names()
+	names := slices.DeleteFunc(command.Names(), collectionCommand.MatchString)
 	name := names[rng.IntN(len(names))]
 	args = []any{name, "k"}
 	switch name {

@@ -1,4 +1,4 @@
-// Package command implements the Redis commands on strings as pure functions of one key's state.
+// Package command implements the Redis commands on keys as pure functions of one key's state.
 //
 //	call, err := command.Parse(args) // for example INCR hits
 //	entry := command.Entry{Now: now} // the state of the key "hits"
@@ -25,19 +25,26 @@ import (
 // Entry is the state of one key.
 type Entry struct {
 	Exists  bool
+	Type    distrib.Type
 	Value   []byte
 	Expires int64 // in Unix milliseconds; 0 if the value never expires
 	Now     int64 // the cluster's time, in Unix milliseconds
 	Written bool  // a command has set or deleted the key
 }
 
-// set stores a value. If expires has passed, it deletes the key instead.
+// set stores a string. expires is as in setExpiry.
 func (e *Entry) set(value []byte, expires int64) {
+	*e = Entry{Exists: true, Value: value, Now: e.Now}
+	e.setExpiry(expires)
+}
+
+// setExpiry sets Expires. If that time has passed, it deletes the key instead.
+func (e *Entry) setExpiry(expires int64) {
+	e.Expires = expires
+	e.Written = true
 	if expires != 0 && expires <= e.Now {
 		e.delete()
-		return
 	}
-	e.Exists, e.Value, e.Expires, e.Written = true, value, expires, true
 }
 
 func (e *Entry) delete() { *e = Entry{Now: e.Now, Written: true} }
@@ -77,13 +84,13 @@ type spec struct {
 	combine func([]Reply) Reply
 }
 
-var specs = map[string]*spec{
-	"get":      {arity: 2, run: get},
+var specs = withCollections(map[string]*spec{
+	"get":      {arity: 2, run: onString(get)},
 	"mget":     {arity: -2, run: get, keys: allKeys, combine: list},
-	"strlen":   {arity: 2, run: strlen},
-	"getrange": {arity: 4, run: getRange, allocates: valueSize},
-	"substr":   {arity: 4, run: getRange, allocates: valueSize},
-	"getbit":   {arity: 3, run: getBit},
+	"strlen":   {arity: 2, run: onString(strlen)},
+	"getrange": {arity: 4, run: onString(getRange), allocates: valueSize},
+	"substr":   {arity: 4, run: onString(getRange), allocates: valueSize},
+	"getbit":   {arity: 3, run: onString(getBit)},
 	"exists":   {arity: -2, run: exists, keys: allKeys, combine: sum},
 	"touch":    {arity: -2, run: exists, keys: allKeys, combine: sum},
 	"type":     {arity: 2, run: keyType},
@@ -94,20 +101,20 @@ var specs = map[string]*spec{
 	"mset":     {arity: -3, access: Overwrite, run: set, keys: keyPairs, combine: func([]Reply) Reply { return OK }},
 	"setnx":    {arity: 3, access: Modify, run: setIfAbsent},
 	"msetnx":   {arity: -3, access: Modify, run: setIfAbsent},
-	"getset":   {arity: 3, access: Modify, run: getSet},
-	"getdel":   {arity: 2, access: Modify, run: getDelete},
-	"getex":    {arity: -2, access: Modify, run: getAndExpire},
-	"append":   {arity: 3, access: Modify, run: appendValue, allocates: appendedSize},
-	"setrange": {arity: 4, access: Modify, run: setRange, allocates: sizeWithRange},
-	"setbit":   {arity: 4, access: Modify, run: setBit, allocates: sizeWithBit},
+	"getset":   {arity: 3, access: Modify, run: onString(getSet)},
+	"getdel":   {arity: 2, access: Modify, run: onString(getDelete)},
+	"getex":    {arity: -2, access: Modify, run: onString(getAndExpire)},
+	"append":   {arity: 3, access: Modify, run: onString(appendValue), allocates: appendedSize},
+	"setrange": {arity: 4, access: Modify, run: onString(setRange), allocates: sizeWithRange},
+	"setbit":   {arity: 4, access: Modify, run: onString(setBit), allocates: sizeWithBit},
 	"del":      {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
 	"unlink":   {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
-	"delifeq":  {arity: 3, access: Modify, run: deleteIfEqual},
+	"delifeq":  {arity: 3, access: Modify, run: onString(deleteIfEqual)},
 
-	"incr":        {arity: 2, access: Modify, run: increment(1)},
-	"incrby":      {arity: 3, access: Modify, run: increment(1)},
-	"decr":        {arity: 2, access: Modify, run: increment(-1)},
-	"decrby":      {arity: 3, access: Modify, run: increment(-1)},
+	"incr":        {arity: 2, access: Modify, run: onString(increment(1))},
+	"incrby":      {arity: 3, access: Modify, run: onString(increment(1))},
+	"decr":        {arity: 2, access: Modify, run: onString(increment(-1))},
+	"decrby":      {arity: 3, access: Modify, run: onString(increment(-1))},
 	"incrbyfloat": {arity: 3, access: Modify, run: incrementFloat},
 
 	"expire":      {arity: -3, access: Modify, run: expire("expire", seconds)},
@@ -123,6 +130,24 @@ var specs = map[string]*spec{
 	"ping": {arity: -1, run: ping, keys: noKey},
 	"echo": {arity: 2, run: ping, keys: noKey},
 	"time": {arity: 1, run: currentTime, keys: noKey},
+})
+
+// onType restricts a command to absent keys and those of type t. Redis reports invalid arguments
+// before a wrong type, so onType first tries them on an absent key.
+func onType(t distrib.Type, run func(*Entry, [][]byte) Reply) func(*Entry, [][]byte) Reply {
+	return func(e *Entry, args [][]byte) Reply {
+		if !e.Exists || e.Type == t {
+			return run(e, args)
+		}
+		if reply := run(&Entry{Now: e.Now}, args); reply.IsError() && Error(reply.Bytes) != errNoKey {
+			return reply
+		}
+		return errWrongType.Reply()
+	}
+}
+
+func onString(run func(*Entry, [][]byte) Reply) func(*Entry, [][]byte) Reply {
+	return onType(distrib.TypeString, run)
 }
 
 // Names returns the names of all commands, in lowercase and sorted.
@@ -155,7 +180,7 @@ func Parse(args [][]byte) (Call, error) {
 	name := Name(args[0])
 	c := Call{specs[name], name, args[1:]}
 	if c.spec == nil {
-		return c, Errorf("ERR unknown command '%.64s': Cambium supports only the commands on strings, counters and expiry that COMMAND LIST prints", args[0])
+		return c, unknownCommand(args[0])
 	}
 	if err := CheckArity(name, c.spec.arity, args); err != nil {
 		return c, err
@@ -221,7 +246,7 @@ func (c Call) Allocates(e *Entry) int {
 	if c.spec.allocates == nil {
 		return 0
 	}
-	return min(c.spec.allocates(e, c.args[1:]), distrib.MaxValueBytes)
+	return c.spec.allocates(e, c.args[1:])
 }
 
 // Apply executes a call whose keys are all the key of e.

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/collection"
 )
 
 const testNow = 1_000_000_000
@@ -45,7 +46,10 @@ func TestCommands(t *testing.T) {
 			"setrange k 10485760 a", "-ERR string exceeds", "setbit k 83886080 1", "-ERR string exceeds",
 		},
 		"several keys": {"mset k a k b", "+OK", "exists k k", ":2", "del k k", ":1", "mset k a k", "-ERR wrong number", "msetnx k a j b", "-ERR MSETNX"},
-		"unsupported":  {"hset k f v", "-ERR unknown command 'hset'", "get " + strings.Repeat("k", 1025), "-ERR key of 1025 bytes"},
+		"hashes":       {"hset k a 1 b 2", ":2", "expire k 5", ":1", "hincrby k a 2", ":3", "ttl k", ":5", "get k", "-WRONGTYPE", "hdel k a b", ":2", "type k", "+none"},
+		"lists":        {"lpush k a b a", ":3", "lrem k -1 a", ":1", "lrange k 0 -1", "*2 $1 a $1 b", "sadd k a", "-WRONGTYPE", "set k v", "+OK", "type k", "+string"},
+		"sorted sets":  {"zadd k 2 a 1.5 b", ":2", "zrange k (1 2 byscore limit 0 1 withscores", "*2 $1 b $3 1.5", "zadd k gt ch 1 a", ":0", "zrank k a", ":1"},
+		"unsupported":  {"xadd k f v", "-ERR unknown command 'xadd': streams", "get " + strings.Repeat("k", 1025), "-ERR key of 1025 bytes"},
 	} {
 		e := &Entry{Now: testNow}
 		for i := 0; i < len(steps); i += 2 {
@@ -83,19 +87,44 @@ func FuzzApply(f *testing.F) {
 		if err != nil {
 			return
 		}
-		before := Entry{Exists: true, Value: bytes.Clone(value), Expires: testNow + 5000, Now: testNow}
-		e, blind := before, Entry{Now: testNow}
-		reply := c.Apply(&e)
-		require.True(t, bytes.Equal(value, before.Value), "the old value was modified in place")
-		require.LessOrEqual(t, len(e.Value), distrib.MaxValueBytes)
-		require.LessOrEqual(t, len(reply.Append(nil, 2)), reply.Size())
-		if !e.Written {
-			require.Equal(t, before, e)
-		}
-		require.False(t, e.Written && (reply.IsError() || c.Access() == Read))
-		if c.Access() == Overwrite {
-			require.Equal(t, reply, c.Apply(&blind))
-			require.True(t, reply.IsError() || (blind.Exists == e.Exists && blind.Expires == e.Expires && bytes.Equal(blind.Value, e.Value)))
+		checkApply(t, c, Entry{Exists: true, Value: value})
+		for typ := distrib.TypeHash; typ.Known(); typ++ {
+			checkApply(t, c, numberedCollection(t, typ, 1+len(value)%50))
 		}
 	})
+}
+
+func checkApply(t *testing.T, c Call, before Entry) {
+	before.Expires = testNow + 5000
+	before.Now = testNow
+	value := bytes.Clone(before.Value)
+	e, blind := before, Entry{Now: testNow}
+	reply := c.Apply(&e)
+	require.True(t, bytes.Equal(value, before.Value), "the old value was modified in place")
+	require.LessOrEqual(t, len(e.Value), distrib.MaxValueBytes)
+	require.LessOrEqual(t, len(reply.Append(nil, 2)), reply.Size())
+	if !e.Written {
+		require.Equal(t, before, e)
+	}
+	require.False(t, e.Written && (reply.IsError() || c.Access() == Read))
+	if c.Access() == Overwrite {
+		require.Equal(t, reply, c.Apply(&blind))
+		require.True(t, reply.IsError() || (blind.Exists == e.Exists && blind.Expires == e.Expires && bytes.Equal(blind.Value, e.Value)))
+	}
+	if e.Type != distrib.TypeString {
+		require.NoError(t, collection.Validate(e.Type, e.Value))
+	}
+}
+
+func TestGlob(t *testing.T) {
+	for _, c := range []struct {
+		pattern, text string
+		want          bool
+	}{
+		{"*", "a/b", true}, {"a*c", "abcbc", true}, {"a*c", "abcb", false}, {"h?llo", "h\xffllo", true}, {"?", "", false},
+		{"[a-c]x", "bx", true}, {"[^a-c]x", "bx", false}, {`[\]]`, "]", true}, {`\*`, "a", false}, {`\*`, "*", true}, {"[ab", "b", true},
+		{strings.Repeat("a*", 500) + "b", strings.Repeat("a", 1000), false},
+	} {
+		require.Equal(t, c.want, MatchGlob([]byte(c.pattern), []byte(c.text)), "%.20s against %.20s", c.pattern, c.text)
+	}
 }

@@ -6,6 +6,8 @@ import (
 	"math/big"
 	"strconv"
 	"strings"
+
+	"github.com/cambiumdb/cambium/distrib"
 )
 
 // increment returns INCR and INCRBY for the sign 1, and DECR and DECRBY for -1.
@@ -25,13 +27,21 @@ func increment(sign int64) func(*Entry, [][]byte) Reply {
 		if err != nil {
 			return ErrorReply(err)
 		}
-		n := old + sign*delta
-		if n < old != (sign*delta < 0) {
-			return Error("ERR increment or decrement would overflow").Reply()
+		n, err := addInts(old, sign*delta)
+		if err != nil {
+			return ErrorReply(err)
 		}
 		e.set(strconv.AppendInt(nil, n, 10), e.Expires)
 		return Int(n)
 	}
+}
+
+func addInts(old, delta int64) (int64, error) {
+	total := old + delta
+	if (total < old) != (delta < 0) {
+		return 0, Error("ERR increment or decrement would overflow")
+	}
+	return total, nil
 }
 
 const (
@@ -66,6 +76,9 @@ func parseFloat(b []byte) (*big.Float, error) {
 }
 
 func incrementFloat(e *Entry, args [][]byte) Reply {
+	if e.Type != distrib.TypeString { // Redis checks this before the argument
+		return errWrongType.Reply()
+	}
 	old := new(big.Float)
 	delta, err := parseFloat(args[0])
 	if err == nil && e.Exists {
@@ -74,14 +87,22 @@ func incrementFloat(e *Entry, args [][]byte) Reply {
 	if err != nil {
 		return ErrorReply(err)
 	}
+	total, err := addFloats(old, delta)
+	if err != nil {
+		return ErrorReply(err)
+	}
+	e.set(total, e.Expires)
+	return Bulk(total)
+}
+
+func addFloats(old, delta *big.Float) ([]byte, error) {
 	total := new(big.Float).SetPrec(floatPrecision).Add(old, delta)
 	if f, _ := total.Float64(); math.IsInf(f, 0) {
-		return errNotFinite.Reply()
+		return nil, errNotFinite
 	}
 	text := strings.TrimSuffix(strings.TrimRight(total.Text('f', 17), "0"), ".")
 	if text == "-0" {
 		text = "0"
 	}
-	e.set([]byte(text), e.Expires)
-	return Bulk(e.Value)
+	return []byte(text), nil
 }

@@ -96,7 +96,7 @@ func getAndExpire(e *Entry, args [][]byte) Reply {
 	}
 	old := get(e, nil)
 	if e.Exists && o.name != "" && expires != e.Expires {
-		e.set(e.Value, expires)
+		e.setExpiry(expires)
 	}
 	return old
 }
@@ -143,7 +143,7 @@ func expire(name string, u timeUnit) func(*Entry, [][]byte) Reply {
 		if !e.Exists || !condition.allows(e.Expires, expires) {
 			return Int(0)
 		}
-		e.set(e.Value, max(expires, 1)) // 0 would mean never
+		e.setExpiry(max(expires, 1)) // 0 would mean never
 		return Int(1)
 	}
 }
@@ -152,7 +152,7 @@ func persist(e *Entry, _ [][]byte) Reply {
 	if e.Expires == 0 {
 		return Int(0)
 	}
-	e.set(e.Value, 0)
+	e.setExpiry(0)
 	return Int(1)
 }
 

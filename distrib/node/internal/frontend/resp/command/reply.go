@@ -1,16 +1,18 @@
 package command
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 )
 
 // Kind is the type of a Reply.
 type Kind uint8
 
-// The kinds of reply. RESP2 encodes a map as an array, and has separate nulls for values and
-// arrays.
+// The kinds of reply. RESP2 encodes maps, sets and pairs as flat arrays, and a double as a bulk
+// string. It has separate nulls for values and arrays.
 const (
 	KindNull Kind = iota
 	KindNullArray
@@ -20,20 +22,24 @@ const (
 	KindBulk
 	KindArray
 	KindMap
+	KindSet
+	KindPairs // in RESP3, an array of arrays with two items each
+	KindDouble
 )
 
 // Reply is the result of a command.
 type Reply struct {
 	Kind  Kind
 	Int   int64
-	Bytes []byte  // of a status, an error or a bulk string
-	Items []Reply // of an array, or the alternating keys and values of a map
+	Bytes []byte  // of a status, an error, a bulk string or a double
+	Items []Reply // of an array or a set, or the alternating halves of a map or of pairs
 }
 
 // Frequent replies.
 var (
-	OK   = Status("OK")
-	Null = Reply{}
+	OK        = Status("OK")
+	Null      = Reply{}
+	NullArray = Reply{Kind: KindNullArray}
 )
 
 // Status returns a simple string.
@@ -73,9 +79,17 @@ func (r Reply) Size() int {
 	const overhead = 64
 	size := overhead + len(r.Bytes)
 	for _, item := range r.Items {
-		size += item.Size()
+		size = min(size+item.Size(), math.MaxInt/4) // the items may share their bytes
 	}
 	return size
+}
+
+// detach replaces the strings of r with copies.
+func (r *Reply) detach() {
+	r.Bytes = bytes.Clone(r.Bytes)
+	for i := range r.Items {
+		r.Items[i].detach()
+	}
 }
 
 // Append appends r to b in the given version of the protocol, which is 2 or 3.
@@ -88,11 +102,21 @@ func (r Reply) Append(b []byte, version int) []byte {
 		return appendLine(append(b, '-'), r.Bytes)
 	case r.Kind == KindInt:
 		return header(':', r.Int)
-	case r.Kind == KindBulk:
+	case r.Kind == KindDouble && version == 3:
+		return appendLine(append(b, ','), r.Bytes)
+	case r.Kind == KindBulk, r.Kind == KindDouble:
 		return append(append(header('$', int64(len(r.Bytes))), r.Bytes...), '\r', '\n')
 	case r.Kind == KindMap && version == 3:
 		b = header('%', int64(len(r.Items)/2))
-	case r.Kind == KindMap, r.Kind == KindArray:
+	case r.Kind == KindSet && version == 3:
+		b = header('~', int64(len(r.Items)))
+	case r.Kind == KindPairs && version == 3:
+		b = header('*', int64(len(r.Items)/2))
+		for i := 0; i < len(r.Items); i += 2 {
+			b = Array(r.Items[i:i+2]...).Append(b, version)
+		}
+		return b
+	case r.Kind != KindNull && r.Kind != KindNullArray:
 		b = header('*', int64(len(r.Items)))
 	case version == 3:
 		return append(b, "_\r\n"...)
@@ -126,6 +150,9 @@ const (
 	ErrSyntax        Error = "ERR syntax error"
 	ErrNotInteger    Error = "ERR value is not an integer or out of range"
 	ErrReplyTooLarge Error = "ERR the reply would exceed the limit of 32 MiB; request fewer keys at once"
+
+	errWrongType Error = "WRONGTYPE Operation against a key holding the wrong kind of value"
+	errNoKey     Error = "ERR no such key"
 )
 
 // Errorf formats an Error.

@@ -9,8 +9,9 @@ import (
 
 const errValueTooLarge Error = "ERR string exceeds maximum allowed size of 10 MiB"
 
+// get returns Null for a collection, as MGET does.
 func get(e *Entry, _ [][]byte) Reply {
-	if !e.Exists {
+	if !e.Exists || e.Type != distrib.TypeString {
 		return Null
 	}
 	return Bulk(e.Value)
@@ -24,7 +25,7 @@ func keyType(e *Entry, _ [][]byte) Reply {
 	if !e.Exists {
 		return Status("none")
 	}
-	return Status("string")
+	return Status(e.Type.String())
 }
 
 // setOptions holds the options of SET.
@@ -80,7 +81,11 @@ func set(e *Entry, args [][]byte) Reply {
 	if err != nil {
 		return ErrorReply(err)
 	}
-	old, reply := get(e, nil), Null
+	if e.Type != distrib.TypeString && (o.get || o.condition == "ifeq") {
+		return errWrongType.Reply()
+	}
+	old := get(e, nil)
+	reply := Null
 	if o.allows(e) {
 		e.set(args[0], expires)
 		reply = OK
@@ -237,14 +242,16 @@ func setBit(e *Entry, args [][]byte) Reply {
 
 func valueSize(e *Entry, _ [][]byte) int { return len(e.Value) }
 
-func appendedSize(e *Entry, args [][]byte) int { return len(e.Value) + len(args[0]) }
+func appendedSize(e *Entry, args [][]byte) int {
+	return min(len(e.Value)+len(args[0]), distrib.MaxValueBytes)
+}
 
 func sizeWithRange(e *Entry, args [][]byte) int {
 	offset, _ := ParseInt(args[0]) // setRange reports the error
-	return max(len(e.Value), int(min(offset, distrib.MaxValueBytes))+len(args[1]))
+	return max(len(e.Value), int(min(offset, int64(distrib.MaxValueBytes-len(args[1]))))+len(args[1]))
 }
 
 func sizeWithBit(e *Entry, args [][]byte) int {
 	i, _, _ := parseBitOffset(args[0]) // setBit reports the error
-	return max(len(e.Value), i+1)
+	return max(len(e.Value), min(i+1, distrib.MaxValueBytes))
 }

@@ -161,7 +161,8 @@ func (r *Request) call(l *lua.LState) command.Reply {
 }
 
 // sharedError matches the errors of commands that have the same text in Redis.
-var sharedError = regexp.MustCompile(`^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would )`)
+var sharedError = regexp.MustCompile(`^WRONGTYPE |^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would |` +
+	`hash value is not |no such key$|index out of range$|min or max |resulting score is not )`)
 
 // checkError refuses the script if reply is an error that may differ from Redis's.
 func checkError(reply command.Reply) command.Reply {
@@ -174,11 +175,11 @@ func checkError(reply command.Reply) command.Reply {
 // valueOf converts a reply to a Lua value, by the rules of RESP2.
 func valueOf(l *lua.LState, r command.Reply) lua.LValue {
 	switch r.Kind {
-	case command.KindNull:
+	case command.KindNull, command.KindNullArray:
 		return lua.LFalse
 	case command.KindInt:
 		return lua.LNumber(r.Int)
-	case command.KindBulk:
+	case command.KindBulk, command.KindDouble:
 		return lua.LString(r.Bytes)
 	}
 	t := l.CreateTable(len(r.Items), 0)
@@ -188,7 +189,7 @@ func valueOf(l *lua.LState, r command.Reply) lua.LValue {
 	case command.KindError:
 		t.RawSetString("err", lua.LString(r.Bytes))
 	}
-	if r.Kind != command.KindArray {
+	if r.Kind == command.KindStatus || r.IsError() {
 		t.Metatable = hashed
 	}
 	for _, item := range r.Items {

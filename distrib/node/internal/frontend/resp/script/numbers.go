@@ -2,12 +2,13 @@ package script
 
 import (
 	"errors"
-	"fmt"
 	"math"
 	"strconv"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
+
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
 const whiteSpace = " \t\n\v\f\r"
@@ -61,31 +62,16 @@ func formatNumber(n float64) string {
 }
 
 // commandArgument converts a string or a number to an argument. Unlike formatNumber, it keeps all
-// digits. It uses an exponent in the same cases as Valkey.
+// digits.
 func commandArgument(v lua.LValue) string {
-	number, ok := v.(lua.LNumber)
-	n := float64(number)
-	switch {
-	case !ok:
+	switch n, isNumber := v.(lua.LNumber); {
+	case !isNumber:
 		return v.String()
-	case !isFinite(n):
-		return formatNumber(n)
-	case n == math.Trunc(n) && math.Abs(n) <= 1<<62:
-		return strconv.FormatInt(int64(n), 10)
+	case !isFinite(float64(n)):
+		return formatNumber(float64(n))
+	default:
+		return command.FormatFloat(float64(n))
 	}
-	digits, last := grisu2(math.Abs(n))
-	sign, exponent := "", last+len(digits)-1
-	if n < 0 {
-		sign = "-"
-	}
-	switch {
-	case 0 <= last && last < 8:
-		return sign + digits + strings.Repeat("0", last)
-	case -4 < exponent && exponent < 4, -7 < last && last < 0:
-		digits = strings.Repeat("0", max(-exponent, 0)) + digits
-		return sign + digits[:len(digits)+last] + "." + digits[len(digits)+last:]
-	}
-	return fmt.Sprintf("%s%se%+d", sign, strings.TrimSuffix(digits[:1]+"."+digits[1:], "."), exponent)
 }
 
 func isFinite(n float64) bool { return math.Abs(n) <= math.MaxFloat64 }

@@ -48,7 +48,7 @@ func TestRefusalsCannotBeCaught(t *testing.T) {
 		"local t, n = {}, 1 local function f() n = 2 end t[n] = f()",
 		"table.sort({1, 2, 3, 4}, function() return true end)", "string.find('a', '%f[a]')", "goto a ::a::",
 		"return {" + strings.Repeat("1, ", 50) + "unpack({2})}",
-		"redis.pcall('hset', KEYS[1], 'a', 1)", "return 10 ^ 23", "return 2 ^ 0.5", "return -0", "next({a = 1, b = 2})", "return {} + 1",
+		"redis.pcall('xadd', KEYS[1], 'a', 1)", "return 10 ^ 23", "return 2 ^ 0.5", "return -0", "next({a = 1, b = 2})", "return {} + 1",
 		"local function f() f() end f()", "local function f() pcall(f) end f()",
 		"local function f(...) f(1, ...) end f(unpack({}, 1, 7000))",
 	} {

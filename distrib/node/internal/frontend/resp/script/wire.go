@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
@@ -104,7 +105,7 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 }
 
 func entryMessage(e command.Entry) command.Reply {
-	return command.Array(command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now), command.Bool(e.Written))
+	return command.Array(command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now), command.Bool(e.Written), command.Int(int64(e.Type)))
 }
 
 func (p *pipe) receiveEntry() command.Entry {
@@ -112,5 +113,5 @@ func (p *pipe) receiveEntry() command.Entry {
 	if p.err != nil {
 		return command.Entry{}
 	}
-	return command.Entry{Exists: m[0].Int != 0, Value: m[1].Bytes, Expires: m[2].Int, Now: m[3].Int, Written: m[4].Int != 0}
+	return command.Entry{Exists: m[0].Int != 0, Value: m[1].Bytes, Expires: m[2].Int, Now: m[3].Int, Written: m[4].Int != 0, Type: distrib.Type(m[5].Int)}
 }

@@ -5,12 +5,7 @@ foreach (['Cache', 'Redis'] as $component) {
         exit(3);
     }
 }
-
-function expect($want, $got) {
-    if ($want !== $got) {
-        throw new Exception('got ' . var_export($got, true) . ', want ' . var_export($want, true));
-    }
-}
+require __DIR__ . '/expect.php';
 
 $server = ['host' => $argv[1], 'port' => $argv[2], 'database' => 1];
 $redis = new Illuminate\Redis\RedisManager(null, 'phpredis', ['cache' => $server]);
@@ -26,6 +21,17 @@ $lock = $cache->lock('lock', 600);
 expect(true, $lock->get());
 expect(false, $cache->lock('lock', 600)->get());
 expect(true, $lock->release());
+
+expect(true, $cache->tags(['people', 'authors'])->put('ada', 'a', 600));
+expect(true, $cache->tags(['people'])->forever('bob', 'b'));
+expect('a', $cache->tags(['people', 'authors'])->get('ada'));
+expect(true, $cache->tags('authors')->flush());
+expect(null, $cache->tags(['people', 'authors'])->get('ada'));
+expect('b', $cache->tags(['people'])->get('bob'));
+
+$throttle = fn () => $redis->connection('cache')->throttle('api')->allow(2)->every(3600)->block(0)->then(fn () => true, fn () => false);
+expect([true, true, false], [$throttle(), $throttle(), $throttle()]);
+
 expect(true, $cache->clear());
 expect(null, $cache->get('user'));
 

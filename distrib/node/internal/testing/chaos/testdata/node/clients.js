@@ -4,6 +4,7 @@ import { RedisStore } from "connect-redis";
 import Redis from "ioredis";
 import limiters from "rate-limiter-flexible";
 import { createClient } from "redis";
+import { Semaphore } from "redis-semaphore";
 
 const [first, second] = process.argv.slice(2).map((addr) => `redis://${addr}`);
 const io = new Redis(first);
@@ -46,5 +47,16 @@ await pair[1].delete("user");
 assert.equal((await pair[0].consume("user")).remainingPoints, 4);
 console.log("rate-limiter-flexible: ok");
 
+const other = new Redis(second);
+const semaphores = [io, other, io].map((client) => new Semaphore(client, "slots", 2, { acquireAttemptsLimit: 1 }));
+await semaphores[0].acquire();
+await semaphores[1].acquire();
+assert.equal(await semaphores[2].tryAcquire(), false);
+await semaphores[1].release();
+await semaphores[2].acquire();
+await Promise.all([semaphores[0].release(), semaphores[2].release()]);
+console.log("redis-semaphore: ok");
+
+await other.quit();
 await io.quit();
 await node.close();

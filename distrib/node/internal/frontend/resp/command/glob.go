@@ -1,10 +1,10 @@
-package resp
+package command
 
 import "bytes"
 
-// matchGlob reports whether text matches a Redis pattern with *, ?, [...] and backslash escapes. It
+// MatchGlob reports whether text matches a Redis pattern with *, ?, [...] and backslash escapes. It
 // backtracks only to the latest star, so its time is at most the product of the lengths.
-func matchGlob(pattern, text []byte) bool {
+func MatchGlob(pattern, text []byte) bool {
 	var afterStar, starText []byte // the rest of both at the latest star
 	hasStar := false
 	for {
@@ -57,8 +57,8 @@ func matchClass(p []byte, c byte) (rest []byte, ok bool) {
 	return p[min(len(p), 1):], ok != negated
 }
 
-// literalPrefix returns the bytes with which every match of a pattern starts.
-func literalPrefix(pattern []byte) []byte {
+// LiteralPrefix returns the bytes with which every match of a pattern starts.
+func LiteralPrefix(pattern []byte) []byte {
 	if i := bytes.IndexAny(pattern, `*?[\`); i >= 0 {
 		return pattern[:i]
 	}

@@ -1,0 +1,182 @@
+package command
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+// collectionSpec describes a command on one type of collection. See spec.
+type collectionSpec struct {
+	arity  int
+	access Access
+	run    collectionFunc
+}
+
+// withCollections adds the commands on collections to specs.
+func withCollections(specs map[string]*spec) map[string]*spec {
+	for t, commands := range map[distrib.Type]map[string]collectionSpec{
+		distrib.TypeHash: hashCommands, distrib.TypeSet: setCommands, distrib.TypeSortedSet: sortedSetCommands, distrib.TypeList: listCommands,
+	} {
+		for name, c := range commands {
+			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t), allocates: collectionSize}
+		}
+	}
+	for _, name := range []string{"hrandfield", "srandmember", "zrandmember"} {
+		specs[name].allocates = sampleSize
+	}
+	return specs
+}
+
+// outOfScope lists the Redis commands that users are likely to miss, by feature.
+var outOfScope = map[string]string{
+	"collection commands that accept several keys": `lmove lmpop rpoplpush sdiff sdiffstore sinter sintercard sinterstore smove sunion sunionstore
+		zdiff zdiffstore zinter zintercard zinterstore zmpop zrangestore zunion zunionstore`,
+	"blocking commands": "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
+	"SORT and OBJECT":   "sort sort_ro object",
+	"geo commands":      "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
+	"streams":           "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim",
+	"pub/sub commands":  "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+	"TTLs of fields":    "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
+}
+
+// unknownCommand returns the error for a command that has no spec. Clients recognize its first
+// words, and may then fall back to another command.
+func unknownCommand(name []byte) Error {
+	for feature, commands := range outOfScope {
+		if slices.Contains(strings.Fields(commands), Name(name)) {
+			return Errorf("ERR unknown command '%s': %s are out of scope and not supported by Cambium", name, feature)
+		}
+	}
+	return Errorf("ERR unknown command '%.64s': Cambium supports only the commands that COMMAND LIST prints", name)
+}
+
+// The remaining commands work on several types.
+
+func length(c *members, _ [][]byte) (Reply, error) { return Int(int64(len(c.list))), nil }
+
+func hasMember(c *members, args [][]byte) (Reply, error) { return Bool(c.position(args[0]) >= 0), nil }
+
+// memberValue implements HGET and ZSCORE.
+func memberValue(c *members, args [][]byte) (Reply, error) {
+	if m, ok := c.find(args[0]); ok {
+		return c.valueOf(m), nil
+	}
+	return Null, nil
+}
+
+// forEachName returns a command that runs f on each of its arguments.
+func forEachName(f collectionFunc) collectionFunc {
+	return func(c *members, args [][]byte) (_ Reply, err error) {
+		items := make([]Reply, len(args))
+		for i := 0; i < len(args) && err == nil; i++ {
+			items[i], err = f(c, args[i:i+1])
+		}
+		return Array(items...), err
+	}
+}
+
+func allNames(kind Kind) collectionFunc {
+	return func(c *members, _ [][]byte) (Reply, error) { return names(kind, c.list), nil }
+}
+
+func removeNames(c *members, args [][]byte) (Reply, error) {
+	sorted := slices.Clone(args)
+	slices.SortFunc(sorted, slices.Compare)
+	return c.resize(slices.DeleteFunc(c.list, func(m member) bool {
+		_, found := slices.BinarySearchFunc(sorted, m.Name, slices.Compare)
+		return found
+	})), nil
+}
+
+// scanMembers implements HSCAN, SSCAN and ZSCAN. Each call has to read the whole value, so it
+// returns all matches and the cursor 0, as Redis does for a small collection.
+func scanMembers(c *members, args [][]byte) (Reply, error) {
+	const maxMatchSteps = 1 << 28
+	if _, err := strconv.ParseUint(string(args[0]), 10, 64); err != nil {
+		return Null, Error("ERR invalid cursor")
+	}
+	o, err := ParseScanOptions(args[1:], false)
+	if err != nil && len(c.list) > 0 { // Redis ignores the options for an absent key
+		return Null, err
+	}
+	steps := int64(0)
+	for _, m := range c.list {
+		steps += int64(len(m.Name)) * int64(len(o.Pattern))
+	}
+	if steps > maxMatchSteps {
+		return Null, Error("ERR the pattern is too long for this collection; use at most 256 bytes")
+	}
+	matches := slices.DeleteFunc(c.list, func(m member) bool { return !MatchGlob(o.Pattern, m.Name) })
+	if c.typ == distrib.TypeSet {
+		return Array(Text("0"), names(KindArray, matches)), nil
+	}
+	page := c.pairs(KindArray, matches)
+	for i := range page.Items {
+		page.Items[i].Kind = KindBulk // scores too
+	}
+	return Array(Text("0"), page), nil
+}
+
+// maxRepeatedSamples limits a negative count of sample.
+const maxRepeatedSamples = 100_000
+
+// sample returns HRANDFIELD, SRANDMEMBER or ZRANDMEMBER. option asks for pairs, unless it is empty.
+func sample(option string) collectionFunc {
+	return func(c *members, args [][]byte) (Reply, error) {
+		if len(args) == 0 {
+			return firstName(c.shuffleHead(1)), nil
+		}
+		withPairs := len(args) == 2 && option != "" && Name(args[1]) == option
+		count, err := ParseInt(args[0])
+		var chosen []member
+		switch {
+		case err != nil:
+			return Null, err
+		case len(args) > 1 && !withPairs:
+			return Null, ErrSyntax
+		case count == math.MinInt64, withPairs && max(count, -count) > math.MaxInt64/2:
+			return Null, Error("ERR value is out of range")
+		case len(c.list) == 0:
+		case count >= 0:
+			chosen = c.shuffleHead(count)
+		case count < -maxRepeatedSamples:
+			return Null, Errorf("ERR the count is %d, but the limit is -%d", count, maxRepeatedSamples)
+		default:
+			chosen = make([]member, -count)
+			for i := range chosen {
+				chosen[i] = c.list[rand.N(len(c.list))]
+			}
+		}
+		if withPairs {
+			return c.pairs(KindPairs, chosen), nil
+		}
+		return names(KindArray, chosen), nil
+	}
+}
+
+// sampleSize is collectionSize plus the memory for a negative count.
+func sampleSize(e *Entry, args [][]byte) int {
+	const sampleBytes = 256
+	size := collectionSize(e, args)
+	if len(args) > 0 && e.Exists {
+		if count, _ := ParseInt(args[0]); -maxRepeatedSamples <= count && count < 0 {
+			size += int(-count) * sampleBytes
+		}
+	}
+	return size
+}
+
+// shuffleHead moves up to count random members to the head, and returns them.
+func (c *members) shuffleHead(count int64) []member {
+	chosen := c.list[:min(count, int64(len(c.list)))]
+	for i := range chosen {
+		j := i + rand.N(len(c.list)-i)
+		c.list[i], c.list[j] = c.list[j], c.list[i]
+	}
+	return chosen
+}

@@ -1,0 +1,78 @@
+package command
+
+import (
+	"bytes"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/collection"
+)
+
+// The comparison with Valkey cannot check which members these commands choose.
+func TestRandomChoices(t *testing.T) {
+	seen := map[string]bool{}
+	for range 200 {
+		var set, hash Entry
+		run(&set, "sadd k a b c")
+		run(&hash, "hset k a 1 b 2")
+		require.Regexp(t, `^\*10( \$1 a \$1 1| \$1 b \$1 2){5}$`, run(&hash, "hrandfield k -5 withvalues"))
+		require.Contains(t, []string{"*2 $1 a $1 b", "*2 $1 b $1 a"}, run(&hash, "hrandfield k 5"))
+		popped := strings.TrimPrefix(run(&set, "spop k"), "$1 ")
+		require.Equal(t, ":0", run(&set, "sismember k "+popped))
+		require.Equal(t, ":2", run(&set, "srem k a b c"))
+		seen[popped] = true
+	}
+	require.Equal(t, map[string]bool{"a": true, "b": true, "c": true}, seen)
+}
+
+func numberedCollection(t testing.TB, typ distrib.Type, count int) Entry {
+	list := make([]member, count)
+	for i := range list {
+		list[i] = member{Name: strconv.AppendInt(nil, int64(i), 36), Score: float64(i)}
+	}
+	data, err := collection.Encode(typ, list)
+	require.NoError(t, err)
+	return Entry{Exists: true, Type: typ, Value: data}
+}
+
+func TestAllocatesCoversCollections(t *testing.T) {
+	many := strings.Repeat(" 1 x 2 y 3 z", 100)
+	for typ, lines := range map[distrib.Type][]string{
+		distrib.TypeHash:      {"hgetall k", "hset k" + many, "hmget k" + many, "hrandfield k -100000 withvalues", "hscan k 0"},
+		distrib.TypeSet:       {"smembers k", "sadd k" + many, "spop k 40000", "srandmember k -2000000000"},
+		distrib.TypeSortedSet: {"zrange k 0 -1 withscores", "zadd k" + many, "zpopmax k 40000", "zrandmember k -100000 withscores"},
+		distrib.TypeList:      {"lrange k 0 -1", "lpush k" + many, "lpos k a count 0", "rpop k 40000"},
+	} {
+		for _, line := range lines {
+			e := numberedCollection(t, typ, 50_000)
+			c, err := Parse(bytes.Fields([]byte(line)))
+			require.NoError(t, err)
+			reserved := c.Allocates(&e)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			c.Apply(&e)
+			runtime.ReadMemStats(&after)
+			require.LessOrEqual(t, int(after.TotalAlloc-before.TotalAlloc), reserved, "%.40s", line)
+		}
+	}
+}
+
+func TestLimitsOfCollections(t *testing.T) {
+	var e Entry
+	half := strings.Repeat("x", collection.MaxBytes/2)
+	require.Equal(t, ":2", run(&e, "hset k small 1 a "+half))
+	e.Written = false
+	before := e
+	require.Contains(t, run(&e, "hset k small 2 b "+half), "1 MiB")
+	require.Contains(t, run(&e, "hmget k"+strings.Repeat(" a", 5000)), "32 MiB")
+	require.Equal(t, before, e)
+
+	reply := specs["hget"].run(&e, [][]byte{[]byte("small")})
+	clear(e.Value)
+	require.Equal(t, "1", string(reply.Bytes), "a small reply must not retain the value")
+}
