@@ -26,7 +26,7 @@ import (
 // and may also lose the key that precedes a reported range.
 //
 // A damaged value stays in its blob file as garbage. Checks of this database ignore it from then
-// on. Those of a checkpoint or a restored backup may report it, and their repair loses nothing.
+// on. A checkpoint or a restored backup may report it again, and repairing that loses no data.
 //
 // RepairFiles returns ErrCorruption if the damage needs Repair, for example if a file is missing.
 func (db *DB) RepairFiles(ctx context.Context, beforeLoss func() error) error {

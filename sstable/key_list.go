@@ -15,7 +15,7 @@ const PropertyKeys = "cambium.keys"
 // share of the table's range.
 const maxKeyListBytes = 64 << 10
 
-// listKey adds a key to the list, or gives up the list if that becomes too long.
+// listKey adds a key to the list, or discards the list if it becomes too long.
 func (w *Writer) listKey(user []byte) {
 	w.keyList = append(binary.AppendUvarint(w.keyList, uint64(len(user))), user...)
 	if len(w.keyList) > maxKeyListBytes {

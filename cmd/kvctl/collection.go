@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// content is a string or a collection, as kvctl prints and loads it. A collection has no field
-// value, so a program that ignores types cannot mistake it for a string.
+// content is a string or a collection, as kvctl prints and loads it. A collection has no "value"
+// field, so a program that ignores types cannot mistake it for a string.
 type content struct {
 	inspect.Value
 	Type    distrib.Type       `json:"type,omitzero"`

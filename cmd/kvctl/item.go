@@ -64,7 +64,7 @@ func (s *sibling) WriteText(w io.Writer, style inspect.Style) {
 type item struct {
 	inspect.Key
 	content              // absent unless the key has one value or a resolver picked one
-	Expires   *time.Time `json:"expires,omitempty"` // of Value, so that a load keeps it
+	Expires   *time.Time `json:"expires,omitempty"` // of content, so that a load keeps it
 	Found     bool       `json:"found"`
 	Siblings  []*sibling `json:"siblings,omitempty"`
 	Context   []byte     `json:"context,omitempty"`

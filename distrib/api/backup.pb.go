@@ -111,7 +111,7 @@ type BackupSibling struct {
 	// The position among the key's siblings, from 1. Import may receive them in separate requests.
 	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Value  []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// A tombstone, if type is STRING. It is also set for every collection. Nodes of 0.2.0 ignore type,
+	// A tombstone, if type is STRING. Every collection sets it too. Nodes of 0.2.0 ignore type,
 	// but refuse a tombstone with a value, so they cannot restore a collection as a string.
 	Deleted bool `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// In milliseconds since the Unix epoch, or 0 if the value never expires.

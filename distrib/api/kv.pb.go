@@ -2281,7 +2281,7 @@ type ScanEntry struct {
 	// If not 0, the entry has the tag at this position of ScanRequest.known_tags, counted from 1. The
 	// other fields are then not set.
 	Known uint32 `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
-	// The type of the live sibling with the latest time, or of the last such sibling. It is also set
+	// The type of the live sibling with the latest time. The last one wins a tie. It is also set
 	// with keys_only.
 	Type          ValueType `protobuf:"varint,6,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields

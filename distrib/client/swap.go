@@ -29,7 +29,7 @@ type Expected struct {
 	// context. It is the only condition that can replace several siblings.
 	Context []byte
 
-	// Type accompanies Value, and is the type that the value must have.
+	// Type is the type that the key's value must have. It applies only if Value is set.
 	Type distrib.Type
 }
 

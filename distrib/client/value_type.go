@@ -13,7 +13,7 @@ import (
 // That value was not changed. The error also matches ErrInvalid.
 var ErrWrongType = errors.New("wrong type")
 
-// checkStrings returns the error of the operation op if any sibling is a collection.
+// checkStrings returns ErrWrongType if any sibling is a collection. op names the operation.
 func (i *Item) checkStrings(op string) error {
 	for _, s := range i.Siblings {
 		if s.Value.Type != distrib.TypeString {

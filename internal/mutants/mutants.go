@@ -111,7 +111,7 @@ const (
 	// BackUpByTimestamp takes a key as unchanged if its newest version is. An incremental backup
 	// then misses a sibling that arrives late.
 	BackUpByTimestamp
-	// HashPageWithoutVersions takes replicas' pages as equal if they have the same keys. A backup
+	// HashPageWithoutVersions treats replicas' pages as equal if they have the same keys. A backup
 	// then has the versions of a stale replica.
 	HashPageWithoutVersions
 	// SkipPageSync acknowledges a page of records without an fsync.

@@ -108,7 +108,7 @@ type Page struct {
 }
 
 // VersionsHash returns a hash of a page of ListVersions. It ignores the ballots of learned values,
-// which may differ between replicas that agree. Without them, a scan can only read more registers.
+// which may differ between replicas that agree. At worst, a scan then reads more registers.
 func (p *Page) VersionsHash() uint64 {
 	hash := xxh3.Hash(p.End)
 	var b []byte

@@ -35,7 +35,7 @@ const (
 	Always Condition = iota
 	// IfAbsent requires that the key has no versions, or only deleted and expired ones.
 	IfAbsent
-	// IfValue requires that the key has exactly one live value, with Expect and ExpectType.
+	// IfValue requires that the key has exactly one live value, matching Expect and ExpectType.
 	IfValue
 	// IfContextDescends requires that Context covers all versions of the key. It does not hold for
 	// a context from before the key was reaped.

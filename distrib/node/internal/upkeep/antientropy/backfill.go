@@ -30,9 +30,9 @@ type SharedRange struct {
 	Nodes []uint64
 }
 
-// Prefetch makes the copies to o.Local.Node with which the exchanges of some ascending ranges would
-// begin. Small ranges then share their tables and fsyncs. The node should have no records between
-// the ranges. Prefetch stops at a failure, which the exchanges will meet and report.
+// Prefetch copies several ranges to o.Local.Node before their exchanges run, so that small ranges
+// share their tables and fsyncs. The ranges must be in ascending order, and the node should have no
+// records between them. Prefetch stops at the first failure, and leaves the rest to the exchanges.
 func Prefetch(ctx context.Context, t core.Transport, ranges []SharedRange, o Options) {
 	if len(ranges) < 2 {
 		return
@@ -50,7 +50,7 @@ func Prefetch(ctx context.Context, t core.Transport, ranges []SharedRange, o Opt
 		}
 	}
 	if len(plans) > 0 {
-		_ = newExchange(t, nil, o).backfill(ctx, plans...) // see above
+		_ = newExchange(t, nil, o).backfill(ctx, plans...) // the exchanges retry, and report errors
 	}
 }
 

@@ -86,7 +86,7 @@ const healedMessage = "healed: the node serves all of its ranges again after cor
 // healLoop calls heal whenever the store is damaged. It retries less often as failures continue.
 func (s *Repairer) healLoop(ctx context.Context) {
 	const minWait, maxWait = tick / 4, 4 * tick
-	if s.opts.Corruptions > 0 && !s.StorageHealth().Damaged { // the start's quarantine has lost no key
+	if s.opts.Corruptions > 0 && !s.StorageHealth().Damaged { // the quarantine at startup lost no key
 		s.opts.Logger.Info(healedMessage)
 	}
 	for wait := minWait; ctx.Err() == nil; {

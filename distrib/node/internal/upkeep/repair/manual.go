@@ -76,7 +76,7 @@ type manualRepair struct {
 	send     func(*api.RepairProgress) error
 	left     []repairTask
 	clears   bool          // the tasks were passed to Dirty.BeginRepair
-	kept     damage.Tokens // it delegates the other slots, which kvctl's second round repairs
+	kept     damage.Tokens // the slots that are not delegated; kvctl's second round repairs the others
 	progress api.RepairProgress
 }
 

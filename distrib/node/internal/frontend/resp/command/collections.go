@@ -122,10 +122,11 @@ func scanMembers(c *members, args [][]byte) (Reply, error) {
 	return Array(Text("0"), page), nil
 }
 
-// maxRepeatedSamples limits a negative count of sample.
+// maxRepeatedSamples limits the reply to a negative count, which may repeat members.
 const maxRepeatedSamples = 100_000
 
-// sample returns HRANDFIELD, SRANDMEMBER or ZRANDMEMBER. option asks for pairs, unless it is empty.
+// sample returns HRANDFIELD, SRANDMEMBER or ZRANDMEMBER. option is the keyword that adds the values
+// or scores to the reply, or empty if the command has none.
 func sample(option string) collectionFunc {
 	return func(c *members, args [][]byte) (Reply, error) {
 		if len(args) == 0 {

@@ -1,4 +1,4 @@
-// Package command implements the Redis commands on keys as pure functions of one key's state.
+// Package command implements the Redis commands on keys as functions of one key's state.
 //
 //	call, err := command.Parse(args) // for example INCR hits
 //	entry := command.Entry{Now: now} // the state of the key "hits"
@@ -6,7 +6,8 @@
 //	if entry.Written { ... }         // store the new state
 //
 // The package performs no I/O. The server, its transactions and the script workers all use it, so a
-// command behaves the same in each. The reference is https://valkey.io/commands.
+// command behaves the same in each. The reference is https://valkey.io/commands. The commands are
+// deterministic, except for those that choose random members, such as SPOP.
 //
 // The functions never modify the bytes of an argument or a value. They are safe for concurrent use
 // on different entries.

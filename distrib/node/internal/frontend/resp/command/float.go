@@ -36,7 +36,7 @@ func double(n float64) Reply {
 	return Reply{Kind: KindDouble, Bytes: []byte(FormatFloat(n))}
 }
 
-// FormatFloat formats a number that is not NaN. It keeps all digits, and uses an exponent in the
+// FormatFloat formats n, which must not be NaN. It keeps all digits, and uses an exponent in the
 // same cases as Valkey.
 func FormatFloat(n float64) string {
 	switch {

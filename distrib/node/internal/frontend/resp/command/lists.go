@@ -187,6 +187,7 @@ func parsePositionOptions(args [][]byte) (positionOptions, error) {
 	return o, nil
 }
 
+// findElements implements LPOS.
 func findElements(c *members, args [][]byte) (Reply, error) {
 	o, err := parsePositionOptions(args[1:])
 	if err != nil {

@@ -93,7 +93,7 @@ func collectionSize(e *Entry, args [][]byte) int {
 
 // position returns the index of the member with the given name, or -1.
 func (c *members) position(name []byte) int {
-	const maxSearches = 16 // which together cost about as much as the index
+	const maxSearches = 16 // this many linear searches cost about as much as building the index
 	c.lookups++
 	if c.lookups <= maxSearches {
 		return slices.IndexFunc(c.list, func(m member) bool { return bytes.Equal(m.Name, name) })
@@ -177,6 +177,7 @@ func (c *members) ranks(args [][]byte) (from, to int, _ error) {
 	return int(first), int(last + 1), nil
 }
 
+// fromHead converts a negative index, which counts from the tail. The result may be out of range.
 func (c *members) fromHead(index int64) int64 {
 	if index < 0 {
 		return index + int64(len(c.list))

@@ -79,7 +79,7 @@ func (r Reply) Size() int {
 	const overhead = 64
 	size := overhead + len(r.Bytes)
 	for _, item := range r.Items {
-		size = min(size+item.Size(), math.MaxInt/4) // the items may share their bytes
+		size = min(size+item.Size(), math.MaxInt/4) // items that share their bytes could overflow the sum
 	}
 	return size
 }

@@ -27,7 +27,7 @@ type bound struct {
 func parseScoreBound(arg []byte) (bound, error) {
 	number, exclusive := bytes.CutPrefix(arg, []byte("("))
 	score, err := parseScore(number)
-	// Redis takes an empty bound for 0, and rounds one that is out of range.
+	// Redis treats an empty bound as 0, and rounds one that is out of range.
 	if err != nil && len(number) > 0 && !errors.Is(err, strconv.ErrRange) {
 		return bound{}, Error("ERR min or max is not a float")
 	}
