@@ -38,8 +38,10 @@ type sibling struct {
 
 func siblingOf(s distrib.Sibling) *sibling {
 	v := &sibling{Dot: s.Dot.String(), Past: s.Past.String(), Written: time.UnixMilli(int64(s.Value.Time >> 16)).UTC()}
-	v.OpID, v.Expires = formatOp(s.Op), expiryOf(s.Value)
-	if v.Deleted = s.Value.Deleted; !v.Deleted {
+	v.OpID = formatOp(s.Op)
+	v.Expires = expiryOf(s.Value)
+	v.Deleted = s.Value.Deleted
+	if !v.Deleted {
 		v.content = contentOf(s.Value)
 	}
 	return v

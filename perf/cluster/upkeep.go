@@ -92,7 +92,7 @@ func (b *bench) provideData(ctx context.Context, dir string) error {
 		return cloneData(loaded, dir)
 	}
 	b.progressf("writing %s keys\n", cli.Count(b.cfg.Keys))
-	err := inOrder(ctx, u.setUp, u.fill, u.converge, u.finishCompactions, func(ctx context.Context) error { return u.servers.keepData(ctx) })
+	err := inOrder(ctx, u.setUp, u.fill, u.converge, u.awaitCompactions, func(ctx context.Context) error { return u.servers.keepData(ctx) })
 	if err = errors.Join(err, u.tearDown()); err != nil {
 		return errors.Join(err, os.RemoveAll(loaded))
 	}
@@ -102,7 +102,7 @@ func (b *bench) provideData(ctx context.Context, dir string) error {
 	return os.Rename(loaded, dir)
 }
 
-func (u *upkeepBench) finishCompactions(ctx context.Context) error {
+func (u *upkeepBench) awaitCompactions(ctx context.Context) error {
 	_, _, err := u.awaitIdle(ctx)
 	return err
 }

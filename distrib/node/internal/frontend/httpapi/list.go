@@ -73,7 +73,8 @@ func listedKeyOf(e *api.ScanEntry) listedKey {
 	k := listedKey{Key: slices.Clone(e.Key), Token: e.Token, Siblings: len(e.Siblings), Type: distrib.Type(e.Type)}
 	permanent := false
 	for _, s := range e.Siblings {
-		k.Size, k.ExpiresMs = k.Size+len(s.Value), max(k.ExpiresMs, s.ExpiresMs)
+		k.Size += len(s.Value)
+		k.ExpiresMs = max(k.ExpiresMs, s.ExpiresMs)
 		permanent = permanent || (!s.Deleted && s.ExpiresMs == 0)
 	}
 	if permanent {

@@ -123,7 +123,9 @@ func (c *conn) keys(args [][]byte) (command.Reply, error) {
 	if err := command.CheckPattern(pattern); err != nil {
 		return command.Null, err
 	}
-	q, keys, memory := c.scanRequest(), command.Array(), claim{memory: c.arguments.memory}
+	keys := command.Array()
+	memory := claim{memory: c.arguments.memory}
+	q := c.scanRequest()
 	q.Prefix = command.LiteralPrefix(pattern)
 	err := c.scan(c.server.closing, q, func(e *api.ScanEntry) error {
 		if !command.MatchGlob(pattern, e.Key) {

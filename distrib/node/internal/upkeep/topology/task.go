@@ -272,7 +272,8 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 			m.prefetch(ctx, t, group)
 			for _, i := range group {
 				var size dataSize
-				switch size, failures[i] = do(ctx, m.ranges[i]); {
+				size, failures[i] = do(ctx, m.ranges[i])
+				switch {
 				case failures[i] == nil:
 					meter.Add(m.ranges[i].share(), size.Bytes)
 					err = m.finishRange(i, size)

@@ -46,10 +46,14 @@ func TestCommands(t *testing.T) {
 			"setrange k 10485760 a", "-ERR string exceeds", "setbit k 83886080 1", "-ERR string exceeds",
 		},
 		"several keys": {"mset k a k b", "+OK", "exists k k", ":2", "del k k", ":1", "mset k a k", "-ERR wrong number", "msetnx k a j b", "-ERR MSETNX"},
-		"hashes":       {"hset k a 1 b 2", ":2", "expire k 5", ":1", "hincrby k a 2", ":3", "ttl k", ":5", "get k", "-WRONGTYPE", "hdel k a b", ":2", "type k", "+none"},
-		"lists":        {"lpush k a b a", ":3", "lrem k -1 a", ":1", "lrange k 0 -1", "*2 $1 a $1 b", "sadd k a", "-WRONGTYPE", "set k v", "+OK", "type k", "+string"},
-		"sorted sets":  {"zadd k 2 a 1.5 b", ":2", "zrange k (1 2 byscore limit 0 1 withscores", "*2 $1 b $3 1.5", "zadd k gt ch 1 a", ":0", "zrank k a", ":1"},
-		"unsupported":  {"xadd k f v", "-ERR unknown command 'xadd': streams", "get " + strings.Repeat("k", 1025), "-ERR key of 1025 bytes"},
+		"hashes": {
+			"hset k a 1 b 2", ":2", "expire k 5", ":1", "hincrby k a 2", ":3", "ttl k", ":5", "get k", "-WRONGTYPE", "hdel k a b", ":2", "type k", "+none",
+		},
+		"lists": {
+			"lpush k a b a", ":3", "lrem k -1 a", ":1", "lrange k 0 -1", "*2 $1 a $1 b", "sadd k a", "-WRONGTYPE", "set k v", "+OK", "type k", "+string",
+		},
+		"sorted sets": {"zadd k 2 a 1.5 b", ":2", "zrange k (1 2 byscore limit 0 1 withscores", "*2 $1 b $3 1.5", "zadd k gt ch 1 a", ":0", "zrank k a", ":1"},
+		"unsupported": {"xadd k f v", "-ERR unknown command 'xadd': streams", "get " + strings.Repeat("k", 1025), "-ERR key of 1025 bytes"},
 	} {
 		e := &Entry{Now: testNow}
 		for i := 0; i < len(steps); i += 2 {

@@ -48,7 +48,8 @@ func FormatFloat(n float64) string {
 		return strconv.FormatInt(int64(n), 10)
 	}
 	digits, last := grisu2(math.Abs(n))
-	sign, exponent := "", last+len(digits)-1
+	exponent := last + len(digits) - 1
+	sign := ""
 	if n < 0 {
 		sign = "-"
 	}
@@ -107,7 +108,8 @@ func grisu2(n float64) (digits string, exponent int) {
 		below /= 2
 	}
 	upper := scale(mantissa+above) - 1
-	width, distance := upper-scale(mantissa-below)-1, upper-scale(mantissa)
+	width := upper - scale(mantissa-below) - 1
+	distance := upper - scale(mantissa)
 
 	// Cut upper to the fewest digits that stay in this interval.
 	unit := uint64(1) << fractionBits

@@ -105,7 +105,10 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 }
 
 func entryMessage(e command.Entry) command.Reply {
-	return command.Array(command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now), command.Bool(e.Written), command.Int(int64(e.Type)))
+	return command.Array(
+		command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now),
+		command.Bool(e.Written), command.Int(int64(e.Type)),
+	)
 }
 
 func (p *pipe) receiveEntry() command.Entry {
