@@ -297,7 +297,8 @@ func (n *node) probe(key []byte) {
 			s.end(errors.New("no response for " + maxSilence.String()))
 		}
 	}
-	t := &attempt{request: &api.SessionRequest{TimeoutMs: 1000, AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: bytes.Clone(key)}}}}
+	get := &api.GetRequest{Key: bytes.Clone(key), AcceptCollections: true}
+	t := &attempt{request: &api.SessionRequest{TimeoutMs: 1000, AcceptChunks: true, Op: &api.SessionRequest_Get{Get: get}}}
 	if n.submit(t, true) == nil {
 		n.probeSentAt.Store(int64(now))
 	}

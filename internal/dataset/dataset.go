@@ -23,6 +23,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -183,6 +184,7 @@ func parsePair(line []byte, encode CollectionEncoder) (Pair, error) {
 		Value   *string         `json:"value"`
 		Value64 *[]byte         `json:"value64"`
 		Expires time.Time       `json:"expires"`
+		Type    any             `json:"type"` // any other use of this field is ignored
 		Members json.RawMessage `json:"members"`
 	}
 	if err := json.Unmarshal(line, &fields); err != nil {
@@ -199,8 +201,10 @@ func parsePair(line []byte, encode CollectionEncoder) (Pair, error) {
 		return Pair{}, err
 	}
 	pair := Pair{Key: key, Expires: fields.Expires}
-	switch {
-	case fields.Members == nil || fields.Value != nil || fields.Value64 != nil:
+	switch hasValue := fields.Value != nil || fields.Value64 != nil; {
+	case hasValue && slices.Contains([]any{"hash", "set", "zset", "list"}, fields.Type):
+		err = fmt.Errorf(`has a value, but a %s needs "members" instead`, fields.Type)
+	case hasValue || fields.Members == nil:
 		pair.Value, err = textOrBase64("value", fields.Value, fields.Value64, line)
 	case encode == nil:
 		err = errors.New("holds a collection, which only a cluster can store: use kvctl load")

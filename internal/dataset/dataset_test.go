@@ -75,6 +75,7 @@ func TestOpenErrorsNameFileAndLine(t *testing.T) {
 		{`{"key": "a"}`, `has neither "value" nor "value64"`},
 		{`{"value": "a"}`, `has neither "key" nor "key64"`},
 		{`{"key": "a", "key64": "YQ==", "value": ""}`, `has both "key" and "key64"`},
+		{`{"key": "a", "type": "hash", "value": "x"}`, `has a value, but a hash needs "members"`},
 		{`{"key": "", "value": "", "expires": "soon"}`, "parsing time"},
 		{`{"key64": "?", "value": ""}`, "illegal base64"},
 		{`{"key": 1, "value": ""}`, `"key" is a JSON number, want a string`},

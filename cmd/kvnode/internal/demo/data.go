@@ -26,6 +26,7 @@ func (s *shell) put(ctx context.Context, st *statement) error {
 	r := &api.PutRequest{
 		Namespace: st.opts.namespace, Key: []byte(st.args[0]), Value: []byte(st.args[1]), Level: st.opts.level, Context: seen,
 		TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: op.id, Since: op.since,
+		AcceptCollections: true,
 	}
 	a, err := call(s, ctx, st, api.KVClient.Put, r)
 	return s.finishWrite(st, op, a, err)
@@ -56,6 +57,7 @@ func (s *shell) del(ctx context.Context, st *statement) error {
 	}
 	op := st.newOp()
 	r := &api.DeleteRequest{Namespace: st.opts.namespace, Key: []byte(st.args[0]), Level: st.opts.level, Context: seen, OpId: op.id, Since: op.since}
+	r.AcceptCollections = true
 	a, err := call(s, ctx, st, api.KVClient.Delete, r)
 	return s.finishWrite(st, op, a, err)
 }
@@ -166,6 +168,7 @@ func (s *shell) watch(ctx context.Context, st *statement) error {
 func (s *shell) cas(ctx context.Context, st *statement) error {
 	op := st.newOp()
 	r := &api.CompareAndSwapRequest{Key: []byte(st.args[0]), Delete: st.opts.remove, TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: op.id, Since: op.since}
+	r.AcceptCollections = true
 	if !r.Delete {
 		r.Value = []byte(st.args[1])
 	}

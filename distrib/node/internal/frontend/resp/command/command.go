@@ -133,6 +133,9 @@ var specs = withCollections(map[string]*spec{
 	"time": {arity: 1, run: currentTime, keys: noKey},
 })
 
+// stateErrors are the errors for an absent key that do not mean an invalid argument.
+var stateErrors = []Error{errNoKey, errValueTooLarge, errCollectionTooLarge}
+
 // onType restricts a command to absent keys and those of type t. Redis reports invalid arguments
 // before a wrong type, so onType first tries them on an absent key.
 func onType(t distrib.Type, run func(*Entry, [][]byte) Reply) func(*Entry, [][]byte) Reply {
@@ -140,7 +143,7 @@ func onType(t distrib.Type, run func(*Entry, [][]byte) Reply) func(*Entry, [][]b
 		if !e.Exists || e.Type == t {
 			return run(e, args)
 		}
-		if reply := run(&Entry{Now: e.Now}, args); reply.IsError() && Error(reply.Bytes) != errNoKey {
+		if reply := run(&Entry{Now: e.Now}, args); reply.IsError() && !slices.Contains(stateErrors, Error(reply.Bytes)) {
 			return reply
 		}
 		return errWrongType.Reply()

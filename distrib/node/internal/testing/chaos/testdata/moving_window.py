@@ -9,7 +9,8 @@ except ImportError:
     sys.exit(3)
 
 url = f"redis://{sys.argv[1]}:{sys.argv[2]}/1"
-limiter = limits.strategies.MovingWindowRateLimiter(limits.storage.storage_from_string(url))
+storage = limits.storage.storage_from_string(url)
+limiter = limits.strategies.MovingWindowRateLimiter(storage)
 limit = limits.parse("3/hour")
 
 assert [limiter.hit(limit, "ada") for _ in range(5)] == [True, True, True, False, False]
