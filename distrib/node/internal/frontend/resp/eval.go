@@ -26,7 +26,8 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	case count > int64(len(rest)):
 		return op, errors.New("the number of keys can't be greater than the number of args")
 	case !allEqual(rest[:count]):
-		return op, errors.New("a script on several keys is not supported, because scripts are atomic only on one key")
+		// phpredis turns the code ERR into the result false, which libraries ignore.
+		return op, command.Error("CROSSSLOT a script on several keys is not supported, because scripts are atomic only on one key")
 	}
 	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:]}
 	if !strings.HasPrefix(name, "evalsha") {

@@ -159,13 +159,13 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 	require.Equal(t, "[4 4 1 <nil> x]", s.do("eval", increment, 1, "k", 2))
 	sha := s.do("script", "load", increment)
 	s.expect(
-		"evalsha "+sha+" 1 k 1", `\[6 `, "evalsha_ro "+sha+" 1 k 1", "NOPERM", "evalsha "+sha+" 2 k j", "ERR .*several keys",
+		"evalsha "+sha+" 1 k 1", `\[6 `, "evalsha_ro "+sha+" 1 k 1", "NOPERM", "evalsha "+sha+" 2 k j", "CROSSSLOT .*several keys",
 		"multi", "OK", "incr k", "QUEUED", "evalsha "+sha+" 1 k 1", "QUEUED", "exec", `\[7 \[9 `,
 		"script flush", "OK", "evalsha "+sha+" 1 k 1", "NOSCRIPT", "script load )", "ERR Error compiling",
 	)
 	for script, want := range map[string]string{
-		"return redis.call('get', 'other')":           "only the one key",
-		"return redis.call('del', KEYS[1], 'other')":  "only the one key",
+		"return redis.call('get', 'other')":           "^CROSSSLOT .*only the one key",
+		"return redis.call('del', KEYS[1], 'other')":  "^CROSSSLOT .*only the one key",
 		"return redis.call('keys', '*')":              "not supported in scripts",
 		"return redis.pcall('incrby', KEYS[1], 'x')":  "^ERR value is not an integer",
 		"leak = 1; string.len = nil; return leak":     "readonly table",

@@ -24,13 +24,16 @@ func SHA(source []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
+// refusalCode matches a refusal that already has an error code.
+var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|CROSSSLOT) `)
+
 // evaluate runs a script in a new interpreter, so that no script can affect a later one. If ctx
 // ends, the script stops at its next instruction, and the result is meaningless.
 func evaluate(ctx context.Context, r *Request) (result *Result) {
 	defer func() {
 		if reason := recover(); reason != nil { // see refuse
-			text := strings.TrimPrefix(fmt.Sprint(reason), "ERR ")
-			if !strings.HasPrefix(text, "NOPERM ") {
+			text := fmt.Sprint(reason)
+			if !refusalCode.MatchString(text) {
 				text = "ERR " + text
 			}
 			result = &Result{Reply: command.Errorf("%.500s; nothing was written", text).Reply()}
@@ -151,7 +154,7 @@ func (r *Request) call(l *lua.LState) command.Reply {
 	}
 	for _, key := range c.Keys() {
 		if len(r.Keys) == 0 || !bytes.Equal(key, r.Keys[0]) {
-			panic(fmt.Sprintf("the script accessed the key %.64q, but a script may access only the one key in KEYS", key))
+			panic(fmt.Sprintf("CROSSSLOT the script accessed the key %.64q, but a script may access only the one key in KEYS", key))
 		}
 	}
 	if r.ReadOnly && c.Access() != command.Read {
