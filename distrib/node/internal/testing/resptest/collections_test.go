@@ -250,6 +250,7 @@ func testCollections(t *testing.T, n *node.Node, s session) {
 	s.expect("sadd k a", "1", "srandmember k -2000000000", "ERR the count", "blpop k 0", "ERR .* blocking commands are out of scope", "watch k", "OK")
 	connect(t, redis.Options{Addr: n.RESPAddr()}).expect("sadd k b", "1")
 	s.expect("multi", "OK", "spop k", "QUEUED", "exec", "redis: nil")
-	require.Contains(t, s.do("sadd", "k", "c", strings.Repeat("x", 1<<20)), "1 MiB")
+	require.Regexp(t, "^OOM .*1 MiB", s.do("sadd", "k", "c", strings.Repeat("x", 1<<20)))
+	require.Regexp(t, "^OOM .*1 MiB", s.do("eval", "redis.pcall('sadd', KEYS[1], ARGV[1])", 1, "k", strings.Repeat("x", 1<<20)))
 	s.expect("scard k", "2", "flushall", "OK", "exists k", "0")
 }

@@ -8,7 +8,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/collection"
 )
 
-const errCollectionTooLarge Error = "ERR the collection would exceed the limit of 1 MiB; nothing was changed"
+// errCollectionTooLarge avoids the code ERR, for which phpredis throws no exception. Laravel would
+// then cache a value that is missing from its full tag, and never flush it.
+const errCollectionTooLarge Error = "OOM the collection would exceed the limit of 1 MiB; nothing was changed"
 
 type member = collection.Member
 

@@ -25,7 +25,7 @@ func SHA(source []byte) string {
 }
 
 // refusalCode matches a refusal that already has an error code.
-var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|CROSSSLOT) `)
+var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|CROSSSLOT|OOM) `)
 
 // evaluate runs a script in a new interpreter, so that no script can affect a later one. If ctx
 // ends, the script stops at its next instruction, and the result is meaningless.
