@@ -26,7 +26,9 @@ func (c *conn) info(args [][]byte) (command.Reply, error) {
 		{"Server", fmt.Sprintf("redis_version:%s redis_mode:standalone server_name:cambium cambium_version:%s uptime_in_seconds:%d",
 			redisVersion, strings.ReplaceAll(cli.Version(), " ", "_"), time.Since(c.server.started)/time.Second)},
 		{"Clients", fmt.Sprintf("connected_clients:%d", c.server.connected.Load())},
-		{"Memory", "maxmemory:0 maxmemory_policy:noeviction"},
+		// Without maxmemory_policy, Symfony's RedisTagAwareAdapter refuses to store values. It
+		// could not invalidate them, and would serve stale ones.
+		{"Memory", "maxmemory:0"},
 		{"Persistence", "loading:0"},
 		{"Replication", "role:master connected_slaves:0"},
 		{"Cluster", "cluster_enabled:0"},

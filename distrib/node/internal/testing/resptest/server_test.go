@@ -180,6 +180,7 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 		require.Contains(t, s.do("eval", "return "+name, 0), "does not exist", name)
 	}
 	s.expect("get k", "9")
+	require.NotContains(t, s.do("info", "memory"), "maxmemory_policy", "Symfony would rely on scripts on several keys")
 }
 
 func testScriptLimits(t *testing.T, _ *node.Node, s session) {
