@@ -213,7 +213,7 @@ func (p *pipeline) encode(r *request) {
 		r.reply = command.Errorf("ERR not executed: %s", cause).Reply()
 	}
 	before := len(p.encoded)
-	p.encoded = r.reply.Append(slices.Grow(p.encoded, r.reply.Size()), r.protocol)
+	p.encoded = r.reply.Append(slices.Grow(p.encoded, r.reply.EncodedSize()), r.protocol)
 	p.unsent += len(p.encoded) - before
 	p.weight -= r.weight()
 	if !p.memory.TryGrow(p.unsent) {

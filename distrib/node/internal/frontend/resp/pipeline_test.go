@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
 // roundTrip is the longest time that a call of a mapService takes.
@@ -366,4 +369,12 @@ func TestOverloadedKeyHasOneDeadline(t *testing.T) {
 		require.Regexp(c, "^-(UNKNOWN|TRYAGAIN)", c.do("MSET a 1 b 2 c 3\n"))
 		require.LessOrEqual(c, time.Since(began), commandTimeout+time.Millisecond, "in virtual time")
 	})
+}
+
+// Only the length of the unsent replies is reserved, so their buffer must not be much larger.
+func TestBufferOfTinyItemsIsReserved(t *testing.T) {
+	p := &pipeline{memory: admission.NewBudget(48 << 20).Reservation()}
+	items := slices.Repeat([]command.Reply{command.Text("a"), command.Int(-1234)}, 10_000)
+	p.encode(&request{reply: command.Reply{Kind: command.KindPairs, Items: items}, protocol: 3})
+	require.Less(t, cap(p.encoded), 2*p.memory.Bytes())
 }

@@ -84,6 +84,22 @@ func (r Reply) Size() int {
 	return size
 }
 
+// EncodedSize returns a close upper bound on the bytes that Append adds. For many small items, it
+// is a fraction of Size.
+func (r Reply) EncodedSize() int {
+	size := len("$0\r\n\r\n") + len(r.Bytes)
+	for n := r.Int + int64(len(r.Bytes)+len(r.Items)); n/10 != 0; n /= 10 {
+		size++ // a further digit in the header
+	}
+	if r.Kind == KindPairs {
+		size += len(r.Items) / 2 * len("*2\r\n")
+	}
+	for _, item := range r.Items {
+		size += item.EncodedSize()
+	}
+	return size
+}
+
 // detach replaces the strings of r with copies.
 func (r *Reply) detach() {
 	r.Bytes = bytes.Clone(r.Bytes)
