@@ -56,15 +56,19 @@ func Compare(a, b Member) int {
 
 // Encode returns the data of a collection, or ErrTooLarge. The members must follow the rules of the
 // format. Validate checks that, and so does every node that receives the data.
-func Encode(t distrib.Type, members []Member) ([]byte, error) {
-	size := lengthBytes
+func Encode(t distrib.Type, members []Member) ([]byte, error) { return Rest{}.Encode(t, members) }
+
+// Encode is like the function Encode, for the collection that has members in the gap of r.
+func (r Rest) Encode(t distrib.Type, members []Member) ([]byte, error) {
+	size := lengthBytes + len(r.before) + len(r.after)
 	for _, m := range members {
 		size += overhead(t) + len(m.Name) + len(m.Value)
 		if size > MaxBytes {
 			return nil, ErrTooLarge
 		}
 	}
-	data := binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(len(members)))
+	data := binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(r.count+len(members)))
+	data = append(data, r.before...)
 	for _, m := range members {
 		data = appendString(data, m.Name)
 		switch t {
@@ -74,7 +78,7 @@ func Encode(t distrib.Type, members []Member) ([]byte, error) {
 			data = binary.BigEndian.AppendUint64(data, math.Float64bits(m.Score))
 		}
 	}
-	return data, nil
+	return append(data, r.after...), nil
 }
 
 // overhead returns the size of an empty member.

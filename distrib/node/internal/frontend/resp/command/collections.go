@@ -17,13 +17,16 @@ type collectionSpec struct {
 	run    collectionFunc
 }
 
+var collectionCommands = map[distrib.Type]map[string]collectionSpec{
+	distrib.TypeHash: hashCommands, distrib.TypeSet: setCommands, distrib.TypeSortedSet: sortedSetCommands, distrib.TypeList: listCommands,
+}
+
 // withCollections adds the commands on collections to specs.
 func withCollections(specs map[string]*spec) map[string]*spec {
-	for t, commands := range map[distrib.Type]map[string]collectionSpec{
-		distrib.TypeHash: hashCommands, distrib.TypeSet: setCommands, distrib.TypeSortedSet: sortedSetCommands, distrib.TypeList: listCommands,
-	} {
+	for t, commands := range collectionCommands {
 		for name, c := range commands {
-			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t), allocates: collectionSize}
+			size := func(e *Entry, args [][]byte) int { return collectionSize(scopeOf(name, args), e, args) }
+			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t, name), allocates: size}
 		}
 	}
 	for _, name := range []string{"hrandfield", "srandmember", "zrandmember"} {
@@ -57,7 +60,7 @@ func unknownCommand(name []byte) Error {
 
 // The remaining commands work on several types.
 
-func length(c *members, _ [][]byte) (Reply, error) { return Int(int64(len(c.list))), nil }
+func length(c *members, _ [][]byte) (Reply, error) { return Int(int64(c.count())), nil }
 
 func hasMember(c *members, args [][]byte) (Reply, error) { return Bool(c.position(args[0]) >= 0), nil }
 
@@ -140,7 +143,9 @@ func sample(option string) collectionFunc {
 			return Null, err
 		case len(args) > 1 && !withPairs:
 			return Null, ErrSyntax
-		case count == math.MinInt64, withPairs && max(count, -count) > math.MaxInt64/2:
+		case count == math.MinInt64:
+			return Null, errNegatedMinimum
+		case withPairs && max(count, -count) > math.MaxInt64/2:
 			return Null, Error("ERR value is out of range")
 		case len(c.list) == 0:
 		case count >= 0:
@@ -163,7 +168,7 @@ func sample(option string) collectionFunc {
 // sampleSize is collectionSize plus the memory for a negative count.
 func sampleSize(e *Entry, args [][]byte) int {
 	const sampleBytes = 256
-	size := collectionSize(e, args)
+	size := collectionSize(allMembers, e, args)
 	if len(args) > 0 && e.Exists {
 		if count, _ := ParseInt(args[0]); -maxRepeatedSamples <= count && count < 0 {
 			size += int(-count) * sampleBytes

@@ -76,3 +76,26 @@ func TestLimitsOfCollections(t *testing.T) {
 	clear(e.Value)
 	require.Equal(t, "1", string(reply.Bytes), "a small reply must not retain the value")
 }
+
+// These commands once reserved most of a node's budget for one collection of tiny members.
+func TestFrequentCommandsDecodeOneMember(t *testing.T) {
+	for typ, lines := range map[distrib.Type][]string{
+		distrib.TypeHash:      {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0"},
+		distrib.TypeSet:       {"scard k", "sismember k a", "sadd k a", "sadd k NEW", "srem k a"},
+		distrib.TypeSortedSet: {"zcard k", "zscore k a", "zrem k a"},
+		distrib.TypeList:      {"llen k", "lpushx k a b", "rpush k a b"},
+	} {
+		for _, line := range lines {
+			e := numberedCollection(t, typ, 1000)
+			c, err := Parse(bytes.Fields([]byte(line)))
+			require.NoError(t, err)
+			require.Less(t, c.Allocates(&e), 3*len(e.Value), line)
+
+			decoded := e
+			want, err := collectionCommands[typ][strings.Fields(line)[0]].run.apply(typ, allMembers, &decoded, c.args[1:])
+			require.NoError(t, err)
+			require.Equal(t, want, c.Apply(&e), line)
+			require.Equal(t, decoded, e, line)
+		}
+	}
+}

@@ -44,7 +44,7 @@ func push(to end) collectionFunc {
 
 func ifPresent(f collectionFunc) collectionFunc {
 	return func(c *members, args [][]byte) (Reply, error) {
-		if len(c.list) == 0 {
+		if c.count() == 0 {
 			return Int(0), nil
 		}
 		return f(c, args)

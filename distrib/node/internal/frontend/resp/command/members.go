@@ -17,21 +17,24 @@ type member = collection.Member
 // members is a decoded collection during one command. An absent key is an empty collection.
 type members struct {
 	typ     distrib.Type
-	list    []member
+	list    []member        // those in the scope of the command
+	rest    collection.Rest // the others
 	changed bool
 
 	lookups int
 	index   map[string]int // positions by name, once there have been many lookups
 }
 
+func (c *members) count() int { return len(c.list) + c.rest.Len() }
+
 // collectionFunc is a command on a collection. args are the arguments that follow the key. After an
 // error, the caller discards all changes.
 type collectionFunc func(c *members, args [][]byte) (Reply, error)
 
-// on returns f as a command on a key of type t.
-func (f collectionFunc) on(t distrib.Type) func(*Entry, [][]byte) Reply {
+// on returns f as the named command on a key of type t.
+func (f collectionFunc) on(t distrib.Type, name string) func(*Entry, [][]byte) Reply {
 	return onType(t, func(e *Entry, args [][]byte) Reply {
-		reply, err := f.apply(t, e, args)
+		reply, err := f.apply(t, scopeOf(name, args), e, args)
 		if err != nil {
 			return ErrorReply(err)
 		}
@@ -39,10 +42,10 @@ func (f collectionFunc) on(t distrib.Type) func(*Entry, [][]byte) Reply {
 	})
 }
 
-func (f collectionFunc) apply(t distrib.Type, e *Entry, args [][]byte) (reply Reply, err error) {
+func (f collectionFunc) apply(t distrib.Type, s scope, e *Entry, args [][]byte) (reply Reply, err error) {
 	c := &members{typ: t}
 	if e.Exists {
-		if c.list, err = collection.Decode(t, e.Value); err != nil {
+		if err := s.decode(c, e.Value, args); err != nil {
 			return Null, err
 		}
 	}
@@ -63,11 +66,11 @@ func (c *members) store(e *Entry) error {
 	if !c.changed {
 		return nil
 	}
-	if len(c.list) == 0 {
+	if c.count() == 0 {
 		e.delete()
 		return nil
 	}
-	data, err := collection.Encode(c.typ, c.list)
+	data, err := c.rest.Encode(c.typ, c.list)
 	if err != nil {
 		return errCollectionTooLarge
 	}
@@ -77,17 +80,19 @@ func (c *members) store(e *Entry) error {
 
 // collectionSize implements spec.allocates for the commands on collections. It covers the decoded
 // members, their index or a reply that lists them all, and the new value.
-func collectionSize(e *Entry, args [][]byte) int {
+func collectionSize(s scope, e *Entry, args [][]byte) int {
 	const elementBytes, memberBytes = 160, 256
 	size := 0
 	for _, arg := range args {
 		size += len(arg)
 	}
 	size = 2*min(size, collection.MaxBytes) + memberBytes*len(args)
-	switch e.Type {
-	case distrib.TypeString:
+	switch {
+	case e.Type == distrib.TypeString:
 		return size
-	case distrib.TypeList:
+	case s != allMembers:
+		return size + 2*len(e.Value)
+	case e.Type == distrib.TypeList:
 		return size + 2*len(e.Value) + elementBytes*collection.Len(e.Value)
 	}
 	return size + 2*len(e.Value) + memberBytes*collection.Len(e.Value)
