@@ -254,3 +254,18 @@ func testCollections(t *testing.T, n *node.Node, s session) {
 	require.Regexp(t, "^OOM .*1 MiB", s.do("eval", "redis.pcall('sadd', KEYS[1], ARGV[1])", 1, "k", strings.Repeat("x", 1<<20)))
 	s.expect("scard k", "2", "flushall", "OK", "exists k", "0")
 }
+
+// A script can read the text of an error, so that must agree too.
+func TestCaughtErrorsAgainstValkey(t *testing.T) {
+	valkey, cambium := connectToBoth(t)
+	for _, line := range []string{
+		"zadd k nx xx 1 a", "zadd k gt lt 1 a", "zadd k incr 1 a 2 b", "zrange k 0 1 limit 0 1", "zrange k - + bylex withscores",
+		"hincrbyfloat k a inf", "hscan k x", "lpos k a count -1", "lpos k a maxlen -1", "srandmember k -9223372036854775808",
+	} {
+		args := []any{"eval", "return 'caught ' .. redis.pcall(unpack(ARGV)).err", 1, "k"}
+		for word := range strings.FieldsSeq(line) {
+			args = append(args, word)
+		}
+		require.Equal(t, valkey.do(args...), cambium.do(args...), line)
+	}
+}

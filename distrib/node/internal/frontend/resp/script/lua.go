@@ -165,7 +165,8 @@ func (r *Request) call(l *lua.LState) command.Reply {
 
 // sharedError matches the errors of commands that have the same text in Redis.
 var sharedError = regexp.MustCompile(`^WRONGTYPE |^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would |` +
-	`hash value is not |no such key$|index out of range$|min or max |resulting score is not )`)
+	`hash value is not |no such key$|index out of range$|min or max |resulting score is not |value is NaN |invalid cursor$|` +
+	`.* options at the same time |INCR option |(COUNT|MAXLEN) can't |syntax error, (LIMIT|WITHSCORES) )`)
 
 // checkError refuses the script if reply is an error that may differ from Redis's.
 func checkError(reply command.Reply) command.Reply {
