@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -172,6 +173,7 @@ func TestDiskReadsPerOperation(t *testing.T) {
 	keys := *diskReadsKeys
 	r := openEngineReplica(t, t.TempDir(), *diskReadsMemory<<20)
 	r.index()
+	idleCache := r.db().Metrics().Cache.Capacity
 	for i := range keys {
 		r.overwrite(numberedKey(i))
 	}
@@ -190,6 +192,10 @@ func TestDiskReadsPerOperation(t *testing.T) {
 		}
 		return 3 * float64(r.db().Metrics().Reads.BlockReads-before) / float64(operations)
 	}
+	// Each run takes less time than the cache needs to get back the memory of the load's memtables.
+	require.NoError(t, r.db().Flush())
+	require.NoError(t, r.db().WaitIdle(t.Context()))
+	require.Eventually(t, func() bool { return r.db().Metrics().Cache.Capacity > idleCache*3/4 }, time.Minute, time.Second)
 	afterLoad := run(keys / 12)
 	require.NoError(t, r.store.compact(t.Context()))
 	t.Logf("the versions take %d bytes per key", r.db().Metrics().Families[1].TableBytes/int64(keys))
