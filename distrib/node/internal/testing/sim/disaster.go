@@ -84,7 +84,8 @@ func (w *world) forceRecovery(ctx context.Context, p *process) error {
 		return errBroken
 	}
 	q := &api.RecoverRequest{}
-	for _, m := range p.View().Topology.Members {
+	t := p.View().Topology
+	for _, m := range slices.Concat(t.Members, t.Joining) { // a cached topology may predate the end of a join
 		if w.nodes[m.ID-1].left {
 			q.Lost = append(q.Lost, m.Name)
 		}
