@@ -131,6 +131,12 @@ func (s *sequence) prune() {
 
 // stopAndRun stops a node, and returns its name after it has missed some steps.
 func (s *sequence) stopAndRun() string {
+	for name := range s.nodes { // without a quorum of etcd, each backup would wait for a timeout
+		s.waitFor(func() bool {
+			problems := s.problems(name)
+			return !slices.Contains(problems, "metadata_degraded") && !slices.Contains(problems, "metadata_unavailable")
+		})
+	}
 	name := fmt.Sprint("n", 1+s.rng.IntN(3))
 	s.stop(name)
 	s.runSteps()
