@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 )
 
 const (
@@ -33,6 +34,7 @@ type node struct {
 	addr         string // see name
 	store        *storetest.Mem
 	earlier      *storetest.Mem // a copy of the store from some time ago
+	aside        *storetest.Mem // the last store that the node has found to be stale
 	corruption   *corruption    // nil unless the store has damage that the node has not recorded
 	cached       *core.Topology // last topology from the metadata store, cached on disk
 	backups      []disk         // a copy of the disk from before each start
@@ -185,16 +187,23 @@ func (n *node) launch() {
 // spawn starts a task from outside the process.
 func (p *process) spawn(f func()) { p.do(func() { scheduler{p}.Go(f) }) }
 
+// asideStore implements repair.StaleStore.
+type asideStore struct{ *storetest.Mem }
+
+func (asideStore) Close() error { return nil }
+
 // options returns the options of the process's server.
 func (p *process) options() server.Options {
 	w, n := p.w, p.n
 	o := server.Options{
 		Self: n.member(), Store: store{n.store, n}, Metadata: &metaClient{p: p}, Network: network{p}, Now: p.now, Scheduler: scheduler{p},
 		ReplaceStore: func(uint64) (server.Store, error) {
+			n.aside = n.store
 			n.store = n.newStore()
 			return store{n.store, n}, nil
 		},
-		ExternalEtcd: true, Sync: w.sync, HintRate: math.MaxInt64, ScrubInterval: 2 * time.Second,
+		OpenStaleStore: func(uint64) (repair.StaleStore, error) { return asideStore{n.aside}, nil },
+		ExternalEtcd:   true, Sync: w.sync, HintRate: math.MaxInt64, ScrubInterval: 2 * time.Second,
 		Coordinator: coordinator.Options{
 			ReplicaTimeout: replicaTimeout, BackgroundTimeout: backgroundTimeout,
 			Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond)+p.useCPU(w.requestCost/2), f) },
