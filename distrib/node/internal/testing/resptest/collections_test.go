@@ -176,7 +176,7 @@ func TestCollectionsAgainstValkey(t *testing.T) {
 	g := readGrammar(t, "testdata/collections.grammar")
 	rng := rand.New(rand.NewPCG(*scriptSeed, 0))
 	var count, failed int
-	for count < max(*comparedReplies, testenv.Size(0, 30_000, 100_000)) {
+	for count < max(*comparedReplies, testenv.Size(3000, 30_000, 100_000)) {
 		symbols := []string{"@hash", "@set", "@list", "@zset", "@zset", "@lex"}
 		key := symbols[rng.IntN(len(symbols))]
 		var p pipeline

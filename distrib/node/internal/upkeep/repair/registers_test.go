@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,13 +34,13 @@ func (n *node) learn(t *testing.T, key []byte, s *register.State) {
 // valueCounter counts the registers that are listed with their values.
 type valueCounter struct {
 	core.Transport
-	values int
+	values atomic.Int64
 }
 
 func (v *valueCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	page, err := v.Transport.Keys(ctx, to, r)
 	for _, k := range page.Entries {
-		v.values += k.Bytes() / registerValueBytes
+		v.values.Add(int64(k.Bytes() / registerValueBytes))
 	}
 	return page, err
 }
@@ -64,7 +65,7 @@ func TestRegisterCopyFetchesOnlyMissingValues(t *testing.T) {
 		counter := &valueCounter{Transport: c}
 		n.opts.Transport = counter
 		require.NoError(t, n.copyRegisters(t.Context()))
-		require.Equal(t, wantValues, counter.values)
+		require.EqualValues(t, wantValues, counter.values.Load())
 		for i := range keys {
 			got, err := n.Data.Register(fmt.Append(nil, i))
 			require.NoError(t, err)
