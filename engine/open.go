@@ -405,7 +405,7 @@ func (db *DB) openReadOnly() error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(db.checkOptionsAreCurrent(dir, now), replayErr); err != nil {
+	if err := cmp.Or(db.checkOptionsAreCurrent(dir, now), db.checkNoFamilyWasDropped(), replayErr); err != nil {
 		return err
 	}
 	db.mu.Lock()
@@ -414,9 +414,10 @@ func (db *DB) openReadOnly() error {
 	return nil
 }
 
+var errFamiliesChanged = errors.New("a writer keeps changing the column families: try again")
+
 // checkOptionsAreCurrent returns an error if a writer has changed the OPTIONS file since it was
 // read. The manifest may then have a column family whose merge operator is only in the new one.
-// The WAL may also have writes that follow the drop of a family that the manifest still had.
 func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
 	if !now.has(filename.Options) {
 		return nil
@@ -424,9 +425,28 @@ func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
 	num := now.newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
 	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.size) {
-		err = errors.New("a writer keeps changing the column families: try again")
+		err = errFamiliesChanged
 	}
 	return err
+}
+
+// checkNoFamilyWasDropped returns an error if a writer has dropped a column family since the
+// manifest was read. The WAL does not record the drop, but may have writes that follow it.
+func (db *DB) checkNoFamilyWasDropped() error {
+	if !db.manifestChanged() {
+		return nil
+	}
+	now, err := manifest.Recover(db.fs, db.dir, manifest.Options{Order: db.orders[0], Orders: db.orders})
+	if err != nil {
+		return err
+	}
+	defer now.Close()
+	for _, f := range db.families.all() {
+		if !now.HasFamily(f.meta.ID) {
+			return errFamiliesChanged
+		}
+	}
+	return nil
 }
 
 // manifestState identifies a state of the manifest by its file number and size.

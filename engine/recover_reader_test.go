@@ -47,14 +47,22 @@ func TestOpenReadOnlyStopsAtLaterIngest(t *testing.T) {
 }
 
 func TestOpenReadOnlyDuringDropFamily(t *testing.T) {
-	fs := vfs.NewMem()
-	db := open(t, "db", &engine.Options{FS: fs})
-	defer db.Close()
-	require.NoError(t, second(db.CreateFamily("old", nil)))
-	reader := openOvertaken(t, fs, sync.OnceFunc(func() {
-		require.NoError(t, db.DropFamily("old"))
-		put(t, db, "old=dropped")
-	}))
-	require.Equal(t, "old=dropped", content(t, reader, nil))
-	require.Equal(t, []string{engine.DefaultFamily}, reader.Families())
+	for name, staleOptions := range map[string]bool{"OPTIONS is updated": false, "OPTIONS is stale": true} {
+		t.Run(name, func(t *testing.T) {
+			mem := vfs.NewMem()
+			fault := vfs.NewFault(mem)
+			db := open(t, "db", &engine.Options{FS: fault})
+			defer db.Close()
+			require.NoError(t, second(db.CreateFamily("old", nil)))
+			if staleOptions {
+				fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "*.dbtmp", Err: vfs.ErrInjected})
+			}
+			reader := openOvertaken(t, mem, sync.OnceFunc(func() {
+				require.NoError(t, db.DropFamily("old"))
+				put(t, db, "old=dropped")
+			}))
+			require.Equal(t, "old=dropped", content(t, reader, nil))
+			require.Equal(t, []string{engine.DefaultFamily}, reader.Families())
+		})
+	}
 }
