@@ -145,7 +145,7 @@ func (c *Clock) raise(at distrib.Timestamp) error {
 		return nil
 	}
 	next := last + distrib.Timestamp(ceilingWindow.Milliseconds())*core.Millisecond
-	if err := c.store.Apply([]core.Op{{Key: ceilingKey, Value: binary.BigEndian.AppendUint64(nil, uint64(next))}}, core.SyncNow); err != nil {
+	if err := core.SyncTwice(c.store, core.Op{Key: ceilingKey, Value: binary.BigEndian.AppendUint64(nil, uint64(next))}); err != nil {
 		return fmt.Errorf("persist clock ceiling: %w", err)
 	}
 	c.mu.Lock()

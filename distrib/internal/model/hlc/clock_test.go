@@ -37,12 +37,12 @@ func TestClock(t *testing.T) {
 }
 
 // Timestamps keep increasing across crashes, even if the wall clock is set back while the node is
-// down.
+// down and the store drops its last fsync.
 func TestCeiling(t *testing.T) {
 	s, w := storetest.NewMem(), &wall{1_000_000}
 	var last distrib.Timestamp
 	for incarnation := range 50 {
-		s = s.Crash(0)
+		s = s.DropLastSync()
 		c, err := Open(s, w.now)
 		require.NoError(t, err)
 		for step := range 20 {
@@ -94,13 +94,13 @@ func TestExtendCeilingWhenIdle(t *testing.T) {
 		require.NoError(t, c.ExtendCeiling())
 		w.ms += 1000
 	}
-	require.Equal(t, 1, s.changes)
+	require.Equal(t, 2, s.changes, "one ceiling takes two writes")
 	w.ms = 1_002_000
 	c.Tick()
 	require.NoError(t, c.ExtendCeiling())
 	w.ms += 500
 	c.Tick()
-	require.Equal(t, 2, s.changes, "ExtendCeiling must keep the ceiling ahead, so that Tick does not write")
+	require.Equal(t, 4, s.changes, "ExtendCeiling must keep the ceiling ahead, so that Tick does not write")
 
 	s.err = errors.New("disk failed")
 	w.ms += 10_000
@@ -121,7 +121,7 @@ func TestTickDuringExtendCeiling(t *testing.T) {
 	w.ms += ceilingWindow.Milliseconds() - 1
 	c.Tick()
 
-	s.entered, s.hold = make(chan struct{}, 2), make(chan struct{})
+	s.entered, s.hold = make(chan struct{}, 4), make(chan struct{})
 	extended, ticked := make(chan error, 1), make(chan distrib.Timestamp, 2)
 	go func() { extended <- c.ExtendCeiling() }()
 	<-s.entered
