@@ -145,8 +145,6 @@ type helloReply struct {
 	topology *core.Topology // nil unless the peer has a later epoch than the request's KnownEpoch
 	addr     string         // the address that was dialed
 	serial   string         // see Network.Hello
-
-	clockOffset time.Duration // of the peer from this node; 0 if the peer does not report its time
 }
 
 // hello introduces this node to the node at addr. If started is true, the peer also records this
@@ -178,9 +176,6 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 		s.recordContact(response.Self, response.EtcdPeerUrl, response.EtcdClientUrl)
 	}
 	h := &helloReply{HelloResponse: response, addr: addr, serial: serial}
-	if response.NowMs != 0 {
-		h.clockOffset = time.UnixMilli(response.NowMs).Sub(s.opts.Now())
-	}
 	if len(response.Topology) > 0 {
 		h.topology = &core.Topology{}
 		if err := json.Unmarshal(response.Topology, h.topology); err != nil {

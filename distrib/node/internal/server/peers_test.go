@@ -103,7 +103,7 @@ func TestStartContactsMoveOn(t *testing.T) {
 func TestStartWithoutMetadataAsksAllNodes(t *testing.T) {
 	_, s := newLargeCluster(t)
 	s.opts.Network = oneInformedPeer{addr: "n70:1"}
-	replies, err := s.queryLastIncarnation(t.Context())
+	replies, err := s.queryLastIncarnation(t.Context(), false)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, withReplies(recovery.ClusterInfo{}, replies).Incarnation)
 }

@@ -231,23 +231,7 @@ func (s *Server) mayHoldData(ctx context.Context, t *core.Topology) bool {
 // startIncarnation checks the store against the cluster's record of this node, and replaces the
 // store if it is stale. It then allocates a new incarnation and announces it.
 func (s *Server) startIncarnation(ctx context.Context) error {
-	replies, err := s.queryLastIncarnation(ctx)
-	if err != nil {
-		return err
-	}
-	v, m := s.View(), s.Self()
-	info := withReplies(recovery.ClusterInfo{
-		ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: m.Incarnation, HasPeers: len(v.Others(m.ID)) > 0,
-		MinStoreEpoch: topology.MinStoreEpoch(v.Topology, m.ID), HandOff: topology.LastHandOff(v.Topology, m.ID),
-	}, replies)
-	if s.Decision, err = recovery.Decide(s.stored, s.opts.Self.Name, info); err != nil {
-		return err
-	}
-	// The cluster was created while this node was running, so the node has nothing to rebuild.
-	if s.founder = s.founder && !s.justJoined && info.Incarnation == 0; s.founder {
-		s.Decision = recovery.Decision{}
-	}
-	floor, err := s.incarnationFloor(ctx, info, replies)
+	floor, replies, err := s.decideStart(ctx)
 	if err != nil {
 		return err
 	}
@@ -264,7 +248,9 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	if err := s.recordLoss(); err != nil {
 		return err
 	}
-	if err := recovery.MarkStarted(store, recovery.Identity{ClusterID: info.ClusterID, ID: m.ID, Name: m.Name}, s.Decision.Rebuild, s.opts.Sync); err != nil {
+	m := s.Self()
+	identity := recovery.Identity{ClusterID: s.topology().ClusterID, ID: m.ID, Name: m.Name}
+	if err := recovery.MarkStarted(store, identity, s.Decision.Rebuild, s.opts.Sync); err != nil {
 		return err
 	}
 	if s.Recovery, err = recovery.OpenTracker(store); err != nil {
@@ -320,17 +306,18 @@ func (s *Server) moveStoreAside() error {
 	return err
 }
 
-// queryLastIncarnation asks the peers for their records of this node, and returns all replies.
+// queryLastIncarnation asks the peers for their records of this node, and returns all replies. It
+// may ask only the node's neighbors, unless askAll is set.
 //
 // If the cluster has other nodes, it retries until the metadata store or a peer that knows this
 // node has responded. Otherwise an old copy could go undetected and reuse an incarnation. A reply
 // from a starting peer that does not know the cluster yet does not count.
-func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloReply, err error) {
+func (s *Server) queryLastIncarnation(ctx context.Context, askAll bool) (replies []*helloReply, err error) {
 	for attempt := 0; ; attempt++ {
 		v := s.View()
 		addrs := s.startAddrs(v, attempt)
 		confirmed := s.isConfirmed(v)
-		if !confirmed { // the node's neighbors may have been restored from old copies too
+		if askAll || !confirmed { // the node's neighbors may have been restored from old copies too
 			addrs = s.peerAddrs(v.Topology)
 		}
 		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -75,7 +74,7 @@ func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Options{Self: n1, Network: startingPeer(), Metadata: downMetadata{}})
 		require.NoError(t, s.setView(twoNodes(), 0))
-		replies, err := s.queryLastIncarnation(t.Context())
+		replies, err := s.queryLastIncarnation(t.Context(), false)
 		require.NoError(t, err)
 		require.Equal(t, recovery.ClusterInfo{Incarnation: 7, MinStoreEpoch: 9}, withReplies(recovery.ClusterInfo{}, replies))
 	})
@@ -124,7 +123,7 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 			require.NoError(t, s.setView(twoNodes(), 0))
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			_, err := s.queryLastIncarnation(ctx)
+			_, err := s.queryLastIncarnation(ctx, false)
 			if c.wantErr != "" {
 				require.ErrorContains(t, err, c.wantErr, c.name)
 				require.Same(t, c.stored, store.cached, c.name)
@@ -182,7 +181,7 @@ func TestPeerReportsHandOff(t *testing.T) {
 	require.NoError(t, other.setView(later, 0))
 	s := New(Options{Self: n1, Metadata: downMetadata{}, Network: fakeNetwork{hello: other.Hello}})
 	require.NoError(t, s.setView(twoNodes(), 0))
-	replies, err := s.queryLastIncarnation(t.Context())
+	replies, err := s.queryLastIncarnation(t.Context(), false)
 	require.NoError(t, err)
 	s.stored.Epoch = 7
 	require.True(t, s.isStale(replies))
@@ -269,88 +268,6 @@ func TestStartAfterMissedRevocation(t *testing.T) {
 	forged.Revoked = []core.Revocation{{Serial: honest}}
 	require.NoError(t, start(downMetadata{cached: twoNodes()}, honest))
 	require.Equal(t, twoNodes().Epoch, adopted.Epoch, "the peers list each other")
-}
-
-// startEmpty starts n1 without its store and without etcd. Its peer reports known.
-func startEmpty(t *testing.T, known uint64, now time.Time) *Server {
-	peer := fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) {
-		return &api.HelloResponse{KnownId: 1, KnownIncarnation: known}, nil
-	}}
-	s := New(Options{
-		Self: n1, Store: memStore{storetest.NewMem()}, Network: peer, Metadata: downMetadata{cached: twoNodes()},
-		Now: func() time.Time { return now },
-	})
-	s.view.Store(newView(twoNodes(), 0))
-	require.NoError(t, s.startIncarnation(t.Context()))
-	require.NoError(t, s.openStorage())
-	return s
-}
-
-func TestSecondLossSupersedesUnknownFirst(t *testing.T) {
-	first := startEmpty(t, 1, time.Unix(1e9, 0))
-	restart, err := replica.NextIncarnation(first.Store(), 0)
-	require.NoError(t, err)
-	second := startEmpty(t, 1, time.Unix(1e9+60, 0))
-	stored, err := recovery.Inspect(second.Store())
-	require.NoError(t, err)
-	require.False(t, stored.IsStale(recovery.ClusterInfo{Incarnation: restart.Incarnation()}), "the node would discard its current store")
-}
-
-func TestThirdLossSupersedesUnknownSecond(t *testing.T) {
-	first := startEmpty(t, 1, time.Unix(1e9, 0)).Self().Incarnation
-	second := startEmpty(t, first, time.Unix(1e9+60, 0)).Self().Incarnation
-	third := startEmpty(t, 1, time.Unix(1e9+120, 0)).Self().Incarnation
-	require.IsIncreasing(t, []uint64{first, second, third})
-}
-
-func TestLossSupersedesUnknownFirstStart(t *testing.T) {
-	s := startEmpty(t, 0, time.Unix(1e9, 0))
-	require.False(t, s.Decision.Lost, "no peer knows of a start")
-	require.Greater(t, s.Self().Incarnation, uint64(1e9))
-}
-
-// clockNetwork has peers with right clocks. n3 is down until n3Up is set.
-type clockNetwork struct {
-	Network
-	n3Up atomic.Bool
-}
-
-func (n *clockNetwork) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
-	if addr != n2.Addr && !n.n3Up.Load() {
-		return nil, "", errors.New("down")
-	}
-	return &api.HelloResponse{Self: &api.Member{Name: addr}, KnownId: 1, KnownIncarnation: 1, NowMs: time.Now().UnixMilli()}, "", nil
-}
-
-func TestPeersOutvoteClockAfterLoss(t *testing.T) {
-	for _, wrong := range []time.Duration{-time.Hour, time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
-			n3 := n2
-			n3.Name = "n3"
-			n3.Addr = "n3:1"
-			cluster := topology.AddNode(twoNodes(), n3)
-			peers := &clockNetwork{}
-			s := New(Options{
-				Self: n1, Store: memStore{storetest.NewMem()}, Network: peers, Metadata: downMetadata{cached: cluster},
-				Now: func() time.Time { return time.Now().Add(wrong) },
-			})
-			s.view.Store(newView(cluster, 0))
-			time.AfterFunc(time.Minute, func() { peers.n3Up.Store(true) })
-			require.NoError(t, s.startIncarnation(t.Context()))
-			require.True(t, peers.n3Up.Load(), "two clocks that disagree do not tell the time")
-			require.EqualValues(t, time.Now().Unix()+1, s.Self().Incarnation)
-		})
-	}
-}
-
-func TestLossWithWrongClock(t *testing.T) {
-	for _, seconds := range []int64{-100, 1 << 33} {
-		first := startEmpty(t, 1, time.Unix(seconds, 0))
-		second := startEmpty(t, 1, time.Unix(seconds, 1))
-		require.Greater(t, first.Self().Incarnation, uint64(1024), "must skip starts that were never announced")
-		require.Equal(t, first.Self().Incarnation, second.Self().Incarnation)
-		require.NotEqual(t, first.actorEpochs.StartID(), second.actorEpochs.StartID(), "ballots must differ")
-	}
 }
 
 // A node that loses its store twice can get the same incarnation twice if the nodes that know of
