@@ -26,6 +26,7 @@ incompressible. Node n1 is paused and partitioned like the others, but never res
 
 A resource levels off if its median in the last third of the run is at most %.0f %% above that in the
 middle third. Latencies and errors include the HTTP and Redis requests to the node that has a fault.
+The anonymous memory outside the heap includes the cache and the memtables.
 
 ![Resources, version vectors and latency over time](endurance.svg)
 

@@ -27,7 +27,7 @@ type seriesID struct{ panel, line string }
 type point struct{ minute, value float64 }
 
 const (
-	heapPanel    = "Go memory of n1, MiB"
+	heapPanel    = "Go heap of n1, MiB"
 	offHeapPanel = "other memory of n1, MiB"
 	vectorPanel  = "version vectors of hot keys, bytes"
 	latencyPanel = "p99 of a get and a put, ms"
@@ -40,8 +40,9 @@ var (
 	resourcePanels = []string{"RSS, MiB", "goroutines", "descriptors", "disk use, MiB"}
 	resourceLines  = []string{"n1", "mean of all nodes"}
 
-	restartSeries = seriesID{"restarts", "all nodes"}
-	reapedSeries  = seriesID{"reaped records", "n1"}
+	dataFileSeries = seriesID{"descriptors", "data files of n1"}
+	restartSeries  = seriesID{"restarts", "all nodes"}
+	reapedSeries   = seriesID{"reaped records", "n1"}
 )
 
 // sampleUntilDone fills e.series. It ends the run if a node crashes or a workload stalls.
@@ -78,6 +79,7 @@ func (e *endurance) sampleUntilDone(ctx context.Context) {
 			add(seriesID{vectorPanel, "mean"}, mean(sizes))
 			add(seriesID{vectorPanel, "largest"}, slices.Max(sizes))
 		}
+		add(dataFileSeries, openDataFiles(e.members[0]))
 		add(restartSeries, float64(e.restarts.Load()))
 		add(reapedSeries, e.reaped())
 	}
@@ -110,29 +112,41 @@ func (e *endurance) resources(ctx context.Context, n *node) []float64 {
 	return []float64{metric("process_resident_memory_bytes") / (1 << 20), metric("go_goroutines"), metric("process_open_fds"), disk / (1 << 20)}
 }
 
-// memoryUse divides the memory of a node by its use, in bytes. It returns nil if the node does not
-// answer. The rest of the RSS includes the C heap, and free space in the cache's mappings. Its
-// estimate is a little low, because Go's total also counts pages that were never touched.
+// memoryUse divides the memory of a node by its use, in bytes, just after a garbage collection. It
+// returns nil if the node does not answer.
 func (e *endurance) memoryUse(ctx context.Context, n *node) map[seriesID]float64 {
-	_, metrics, err := httpProtocol{e.https, n.httpAddr}.request(ctx, http.MethodGet, "/metrics", nil)
-	if err != nil {
-		return nil
-	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.server.PID()))
-	if err != nil {
+	https := httpProtocol{e.https, n.httpAddr}
+	_, _, gcErr := https.request(ctx, http.MethodGet, "/debug/pprof/heap?gc=1", nil)
+	_, metrics, metricsErr := https.request(ctx, http.MethodGet, "/metrics", nil)
+	smaps, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", n.server.PID()))
+	if errors.Join(gcErr, metricsErr, err) != nil {
 		return nil
 	}
 	metric := func(name string) float64 { return sumAfter("\n"+name+" ", metrics) }
-	runtime := metric("go_memstats_sys_bytes") - metric("go_memstats_heap_released_bytes")
-	engine := metric("cambium_engine_cache_bytes") + metric("cambium_engine_memtable_bytes")
-	files := 1024 * sumAfter(`RssFile:\s+`, status)
+	anonymous, goHeap := 1024*sumAfter(`\nAnonymous:\s+`, smaps), 1024*sumAfter(goHeapMapping, smaps)
 	return map[seriesID]float64{
-		{heapPanel, "heap objects"}:           metric("go_memstats_heap_alloc_bytes"),
-		{heapPanel, "total"}:                  runtime,
-		{offHeapPanel, "cache and memtables"}: engine,
-		{offHeapPanel, "mapped files"}:        files,
-		{offHeapPanel, "rest of the RSS"}:     max(0, metric("process_resident_memory_bytes")-runtime-engine-files),
+		{heapPanel, "live"}:                   metric("go_memstats_heap_alloc_bytes"),
+		{heapPanel, "resident"}:               goHeap,
+		{offHeapPanel, "anonymous"}:           anonymous - goHeap,
+		{offHeapPanel, "cache and memtables"}: metric("cambium_engine_cache_bytes") + metric("cambium_engine_memtable_bytes"),
+		{offHeapPanel, "mapped files"}:        1024*sumAfter(`\nRss:\s+`, smaps) - anonymous,
 	}
+}
+
+// goHeapMapping matches an entry of smaps for Go's heap, up to its resident KiB. Go places the heap
+// at a random address below 2^46. The program and the C heap are below 2^32, and all other mappings
+// are above 2^46.
+const goHeapMapping = `(?ms)^(?:[0-9a-f]{9,11}|[0-3][0-9a-f]{11})-.*?^Anonymous:\s+`
+
+// openDataFiles returns the number of tables and blob files that a node has open.
+func openDataFiles(n *node) (count float64) {
+	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", n.server.PID())) // the pattern is valid
+	for _, link := range links {
+		if path, _ := os.Readlink(link); filepath.Ext(path) == ".sst" || filepath.Ext(path) == ".blob" {
+			count++
+		}
+	}
+	return count
 }
 
 // sumAfter adds up the numbers that follow the matches of pattern.

@@ -85,6 +85,7 @@ func runEndurance(t *testing.T, o Options) {
 	title := fmt.Sprintf("seed %d, %s, %d keys, at least %s on each node", o.Seed, o.MaxDuration, len(data), perNode)
 	t.Log(title)
 	require.NoError(t, e.fill(ctx, data))
+	require.NoError(t, e.fillProposerCache(ctx))
 
 	err = errors.Join(e.endure(ctx, data), context.Cause(ctx), c.crashes())
 	if err == nil {
@@ -93,6 +94,23 @@ func runEndurance(t *testing.T, o Options) {
 	}
 	e.writeResults(how, title, err)
 	require.NoError(t, err, "the logs, the data and the profiles of n1 are in %s", o.Dir)
+}
+
+// fillProposerCache fills n1's cache of Paxos proposers. The workloads would take hours to fill it,
+// and its growth would look like a leak.
+func (e *endurance) fillProposerCache(ctx context.Context) error {
+	const bytes = 40 << 20 // more than linear.Options.MaxIdleProposerBytes
+	var keys [][]byte
+	for i := 0; len(keys) < bytes/ledgerValueBytes; i++ {
+		key := fmt.Append(nil, "proposer", i)
+		if owners, _ := e.kv.Where(key); owners[0] == e.members[0].name {
+			keys = append(keys, key)
+		}
+	}
+	return e.forEach(ctx, len(keys), func(ctx context.Context, i int) error {
+		_, err := e.kv.Put(ctx, keys[i], ledgerValue(i, 0), client.PutOptions{Level: client.Level{Consistency: client.Linearizable}})
+		return err
+	})
 }
 
 // procedure is an operator's task.
