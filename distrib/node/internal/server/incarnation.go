@@ -18,38 +18,51 @@ const (
 	helloClockError = 2 * helloTimeout
 )
 
-var errNoAgreedTime = errors.New("too few running nodes of this release agree on the time: correct the clocks, or start etcd and all nodes")
+var errNoUsableTime = errors.New("too few nodes of this release agree on a time after this node's last start: " +
+	"correct the clocks, or start etcd and all nodes")
 
 // decideStart sets s.Decision. It returns a number that the new incarnation must exceed, and the
-// replies on which both rest.
+// latest replies of the peers.
 func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*helloReply, err error) {
+	m := s.Self()
+	info := recovery.ClusterInfo{ClusterID: s.topology().ClusterID, ID: m.ID, Incarnation: m.Incarnation}
 	for attempt := 0; ; attempt++ {
 		if replies, err = s.queryLastIncarnation(ctx, attempt > 0); err != nil {
 			return 0, nil, err
 		}
-		v, m := s.View(), s.Self()
-		info := withReplies(recovery.ClusterInfo{
-			ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: m.Incarnation, HasPeers: len(v.Others(m.ID)) > 0,
-			MinStoreEpoch: topology.MinStoreEpoch(v.Topology, m.ID), HandOff: topology.LastHandOff(v.Topology, m.ID),
-		}, replies)
-		if recorded, ok := v.ByName(m.Name); ok && recorded.ID == m.ID { // v may be newer than m
-			info.Incarnation = max(info.Incarnation, recorded.Incarnation)
-		}
+		v := s.View()
+		info = withReplies(withView(info, v), replies)
 		if s.Decision, err = recovery.Decide(s.stored, m.Name, info); err != nil {
 			return 0, nil, err
 		}
 		// The cluster was created while this node was running, so the node has nothing to rebuild.
-		if s.founder = s.founder && !s.justJoined && info.Incarnation == 0; s.founder {
+		s.founder = s.founder && !s.justJoined && info.Incarnation == 0
+		if s.founder {
 			s.Decision = recovery.Decision{}
 		}
 		if floor, ok := s.incarnationFloor(v, max(info.Incarnation, s.stored.Incarnation), replies); ok {
 			return floor, replies, nil
 		}
-		cause := errors.Join(errNoAgreedTime, s.retryMetadata(ctx))
+		cause := errors.Join(errNoUsableTime, s.retryMetadata(ctx))
 		if err := s.waitToRetry(ctx, attempt, "waiting for the time, which a node without its store needs", cause); err != nil {
 			return 0, nil, err
 		}
 	}
+}
+
+// withView is like withReplies, for the records in a view.
+func withView(info recovery.ClusterInfo, v *View) recovery.ClusterInfo {
+	info.HasPeers = len(v.Others(info.ID)) > 0
+	info.MinStoreEpoch = max(info.MinStoreEpoch, topology.MinStoreEpoch(v.Topology, info.ID))
+	for m := range nodesOf(v.Topology) {
+		if m.ID == info.ID {
+			info.Incarnation = max(info.Incarnation, m.Incarnation)
+		}
+	}
+	if last := topology.LastHandOff(v.Topology, info.ID); last.End > info.HandOff.End {
+		info.HandOff = last
+	}
+	return info
 }
 
 // incarnationFloor returns an upper bound on this node's earlier incarnations, if there is one yet.
@@ -64,7 +77,7 @@ func (s *Server) incarnationFloor(v *View, known uint64, replies []*helloReply) 
 	// Without the metadata store, an empty node cannot tell that this is its first start.
 	mayHaveLost := s.stored.Identity == nil && !s.founder && !s.justJoined && !s.isConfirmed(v)
 	self := s.Self()
-	others := v.Others(self.ID)
+	others := slices.DeleteFunc(v.Others(self.ID), func(m core.Member) bool { return topology.IsExpelled(v.Topology, m.ID) })
 	if (!s.Decision.Lost && !mayHaveLost) || len(others) == 0 {
 		return known, true
 	}

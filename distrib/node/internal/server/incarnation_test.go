@@ -62,27 +62,37 @@ func TestRepeatedIncarnationHasNewBallots(t *testing.T) {
 	require.NotEqual(t, first.actorEpochs.StartID(), second.actorEpochs.StartID())
 }
 
-// latePeers has n2, which knows of no start of n1, and n3, which is down until n3Up.
-type latePeers struct {
-	Network
-	n3Up      time.Time
-	knownToN3 uint64
-	noClocks  bool // as in release 0.2.0
+// peerState is what a fake peer reports in Hello.
+type peerState struct {
+	down       bool
+	known      uint64
+	clockError time.Duration
+	noClock    bool // as in release 0.2.0
 }
 
-func (p latePeers) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
-	h := &api.HelloResponse{Self: &api.Member{Name: "n2"}, KnownId: 1}
-	if !p.noClocks {
-		h.NowMs = time.Now().UnixMilli()
+// changingPeers has n2 and n3, whose states change at one moment.
+type changingPeers struct {
+	Network
+	change        time.Time
+	before, after [2]peerState
+}
+
+func (p changingPeers) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
+	states := p.after
+	if time.Now().Before(p.change) {
+		states = p.before
 	}
-	if addr == n2.Addr {
-		return h, "", nil
+	name, state := "n2", states[0]
+	if addr != n2.Addr {
+		name, state = "n3", states[1]
 	}
-	if time.Now().Before(p.n3Up) {
+	if state.down {
 		return nil, "", errors.New("down")
 	}
-	h.Self.Name = "n3"
-	h.KnownIncarnation = p.knownToN3
+	h := &api.HelloResponse{Self: &api.Member{Name: name}, KnownId: 1, KnownIncarnation: state.known}
+	if !state.noClock {
+		h.NowMs = time.Now().Add(state.clockError).UnixMilli()
+	}
 	return h, "", nil
 }
 
@@ -99,39 +109,54 @@ func TestLossWithoutUsableTime(t *testing.T) {
 	const (
 		afterOneMinute = 946_684_800 + 60 // synctest starts in the year 2000
 		future         = 2_000_000_000
+		century        = 100 * 365 * 24 * time.Hour
 	)
+	type peers = [2]peerState
+	down := peerState{down: true}
+	old := func(known uint64) peerState { return peerState{known: known, noClock: true} }
+	past := peerState{known: 7, clockError: -century}
+	ahead := peerState{known: 7, clockError: century}
 	for name, c := range map[string]struct {
-		clockError time.Duration
-		inEtcd     uint64 // n1's incarnation, or 0 if etcd is down
-		peers      latePeers
-		want       uint64 // 0 if the node must not start
+		clockError    time.Duration
+		revision      int64 // 0 if etcd is down
+		expelN3       bool
+		before, after peers  // the peers change after one minute
+		want          uint64 // 0 if the node must not start
 	}{
-		"slow clock":              {clockError: -time.Hour, peers: latePeers{knownToN3: 7}, want: afterOneMinute + 1},
-		"fast clock":              {clockError: time.Hour, peers: latePeers{knownToN3: 7}, want: afterOneMinute + 1},
-		"only its own clock":      {clockError: time.Hour, inEtcd: 1, peers: latePeers{knownToN3: 7, noClocks: true}, want: 8},
-		"neither clocks nor etcd": {peers: latePeers{knownToN3: 7, noClocks: true}},
-		"future incarnation":      {inEtcd: future, peers: latePeers{knownToN3: future + 5000}, want: future + 5001},
+		"slow clock":               {clockError: -time.Hour, before: peers{{}, down}, after: peers{{}, {known: 7}}, want: afterOneMinute + 1},
+		"fast clock":               {clockError: time.Hour, before: peers{{}, down}, after: peers{{}, {known: 7}}, want: afterOneMinute + 1},
+		"only its own clock":       {revision: 1, before: peers{old(1), down}, after: peers{old(1), old(7)}, want: 8},
+		"forced recovery":          {revision: 1, expelN3: true, before: peers{old(1), down}, want: 2},
+		"neither clocks nor etcd":  {before: peers{old(1), down}, after: peers{old(1), old(7)}},
+		"time before 1970":         {revision: 1, before: peers{past, past}, want: 8},
+		"time too far ahead":       {revision: 1, before: peers{ahead, ahead}, want: 8},
+		"future incarnation":       {revision: 1, before: peers{{known: future}, down}, after: peers{{}, {known: future + 5000}}, want: future + 5001},
+		"record of a stopped peer": {before: peers{{known: future}, down}, after: peers{down, {known: 1}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cluster := topology.AddNode(twoNodes(), core.Member{Name: "n3", Addr: "n3:1", Weight: n2.Weight})
-				cluster.Members[0].Incarnation = c.inEtcd
-				c.peers.n3Up = time.Now().Add(time.Minute)
+				if c.expelN3 {
+					var err error
+					cluster, err = topology.ForceRecovery(cluster, []uint64{3}, 1, time.Now())
+					require.NoError(t, err)
+				}
 				s := New(Options{
-					Self: n1, Store: memStore{storetest.NewMem()}, Network: c.peers, Metadata: freshMetadata{downMetadata{cached: cluster}},
-					Now: func() time.Time { return time.Now().Add(c.clockError) },
+					Self: n1, Store: memStore{storetest.NewMem()}, Metadata: freshMetadata{downMetadata{cached: cluster}},
+					Network: changingPeers{change: time.Now().Add(time.Minute), before: c.before, after: c.after},
+					Now:     func() time.Time { return time.Now().Add(c.clockError) },
 				})
-				s.view.Store(newView(cluster, int64(c.inEtcd)))
+				s.view.Store(newView(cluster, c.revision))
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
 				err := s.startIncarnation(ctx)
 				if c.want == 0 {
-					require.ErrorIs(t, err, errNoAgreedTime)
+					require.ErrorIs(t, err, errNoUsableTime)
 					return
 				}
 				require.NoError(t, err)
 				require.Equal(t, c.want, s.Self().Incarnation)
-				require.True(t, s.Decision.Lost, "n3 knows of an earlier start")
+				require.True(t, s.Decision.Lost, "a peer knows of an earlier start")
 			})
 		})
 	}

@@ -325,16 +325,16 @@ func (s *Server) queryLastIncarnation(ctx context.Context, askAll bool) (replies
 		if err := s.adoptFromPeers(list); err != nil {
 			return nil, err
 		}
+		if v := s.View(); v.IsRemoved(s.Self().ID) { // no peer will ever know this node
+			return nil, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
+				s.opts.Self.Name, v.Topology.ClusterID)
+		}
 		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
 			return replies, nil
 		}
 		metaErr := s.retryMetadata(ctx)
 		if errors.Is(metaErr, version.ErrIncompatible) || errors.Is(metaErr, core.ErrOtherCluster) {
 			return nil, metaErr
-		}
-		if v := s.View(); v.IsRemoved(s.Self().ID) { // no peer will ever know this node
-			return nil, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
-				s.opts.Self.Name, v.Topology.ClusterID)
 		}
 		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; " +
 			"if they are lost for good, run kvctl cluster recover"

@@ -123,7 +123,8 @@ func (e *endurance) memoryUse(ctx context.Context, n *node) map[seriesID]float64
 		return nil
 	}
 	metric := func(name string) float64 { return sumAfter("\n"+name+" ", metrics) }
-	anonymous, goHeap := 1024*sumAfter(`\nAnonymous:\s+`, smaps), 1024*sumAfter(goHeapMapping, smaps)
+	anonymous := 1024 * sumAfter(`\nAnonymous:\s+`, smaps)
+	goHeap := 1024 * sumAfter(goHeapMapping, smaps)
 	return map[seriesID]float64{
 		{heapPanel, "live"}:                   metric("go_memstats_heap_alloc_bytes"),
 		{heapPanel, "resident"}:               goHeap,
