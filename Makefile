@@ -11,13 +11,15 @@ SEEDS       ?= 10000
 FROM        ?= 1
 COUNT       ?= 3
 PACKAGES    ?= work
+# The time after which the tests of one package count as hung.
+HUNG_AFTER  ?= 20m
 # A file of JSON lines for `make load`. If it is empty, a data set is generated.
 DATASET     ?=
 
 # The pattern "work" matches the packages of all modules in go.work. The slowest packages are listed
 # first so that they start first. The vet target has already run go vet. Results are not cached,
 # because go test does not track the sources of the programs that some tests build and run.
-TEST        := $(GO) test -count=1 -vet=off -timeout 20m
+TEST         = $(GO) test -count=1 -vet=off -timeout $(HUNG_AFTER)
 SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/tidy ./wal
 # All packages, for tools that do not know the pattern "work".
 MODULES     := ./... ./adapters/... ./cmd/... ./distrib/... ./distrib/node/... ./perf/...
@@ -99,10 +101,12 @@ acceptance: ## the slowest tests and checks (75 minutes), with a table of result
 test-deploy: build ## as root, run the files in deploy/, power cuts and an upgrade (30 minutes); STEPS="power" selects steps
 	@.ci/steps deploy/test/run $(call steps,$(DEPLOY))
 
+acceptance-tests acceptance-race mutants: export HUNG_AFTER = 1h
+
 .PHONY: acceptance-tests
 acceptance-tests: test-tools
 	@.ci/tools deploy
-	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 45m ./distrib/node/internal/testing/runbook $(SLOWEST) work
+	CAMBIUM_ACCEPTANCE=1 $(TEST) ./distrib/node/internal/testing/runbook $(SLOWEST) work
 
 .PHONY: acceptance-race
 acceptance-race:
@@ -141,7 +145,7 @@ test-tools:
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
 	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/mutants
-	$(GO) test -count=1 -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
+	$(TEST) -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
 
 .PHONY: race
 race: ## run the concurrent packages under the race detector
