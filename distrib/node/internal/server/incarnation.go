@@ -19,7 +19,7 @@ const (
 )
 
 var errNoUsableTime = errors.New("too few nodes of this release agree on a time after this node's last start: " +
-	"correct the clocks, or start etcd and all nodes")
+	"correct the clocks, upgrade a peer, or start etcd and all nodes; if nodes are lost for good, run kvctl cluster recover against this node")
 
 // decideStart sets s.Decision. It returns a number that the new incarnation must exceed, and the
 // latest replies of the peers.
@@ -40,6 +40,7 @@ func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*hell
 		if s.founder {
 			s.Decision = recovery.Decision{}
 		}
+		s.foundOldCopy.Store(s.Decision.MoveAside)
 		if floor, ok := s.incarnationFloor(v, max(info.Incarnation, s.stored.Incarnation), replies); ok {
 			return floor, replies, nil
 		}

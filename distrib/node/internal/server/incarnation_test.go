@@ -161,3 +161,43 @@ func TestLossWithoutUsableTime(t *testing.T) {
 		})
 	}
 }
+
+// intactPeers answers surveys for nodes that have all of their data.
+type intactPeers struct{ changingPeers }
+
+func (intactPeers) Stage(_ context.Context, _ string, r *api.StageRequest) (*api.StageResponse, error) {
+	return &api.StageResponse{Epoch: r.Epoch}, nil
+}
+
+func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
+	cluster := twoNodes()
+	cluster.Members = append(cluster.Members, core.Member{ID: 3, Name: "n3", Addr: "n3:1", Weight: n2.Weight})
+	oldCopy := recovery.StoredState{Identity: &recovery.Identity{ClusterID: cluster.ClusterID, ID: 1, Name: "n1"}, Incarnation: 6}
+	for name, stored := range map[string]recovery.StoredState{"empty store": {}, "old copy": oldCopy} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := New(Options{
+					Self: n1, Store: memStore{storetest.NewMem()}, Metadata: freshMetadata{downMetadata{cached: cluster}},
+					Network: intactPeers{changingPeers{after: [2]peerState{{known: 7, noClock: true}, {down: true}}}},
+				})
+				s.stored = stored
+				s.view.Store(newView(cluster, 0))
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				started := make(chan error, 1)
+				go func() { started <- s.startIncarnation(ctx) }()
+				synctest.Wait()
+
+				report, err := s.Recover(ctx, &api.RecoverRequest{Lost: []string{"n3"}, DryRun: true})
+				require.NoError(t, err)
+				require.Equal(t, []string{"n1"}, report.Emptied)
+				require.NotEmpty(t, report.Ranges)
+				for _, r := range report.Ranges {
+					require.Equal(t, []string{"n2"}, r.Survivors)
+				}
+				cancel()
+				require.ErrorIs(t, <-started, errNoUsableTime)
+			})
+		})
+	}
+}
