@@ -35,7 +35,7 @@ PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbs
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
 # These tests take minutes under the race detector. Only make soak runs them that way.
-RACE_SKIP   ?= ^Test(Convergence|Metamorphic|(Fault|Feature)Campaign|KillDuringLoad|DeepTreeWriteAmplification|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
+RACE_SKIP   ?= ^Test(Convergence|Metamorphic|(Fault|Feature)Campaign|KillDuringLoad|DeepTreeWriteAmplification|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache|DiskReadsPerOperation)$$
 # The engine's tests with concurrent callers. make acceptance adds the others.
 RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
 SIM         := ./distrib/node/internal/testing/sim
