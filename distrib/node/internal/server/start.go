@@ -69,6 +69,24 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		s.opts.Logger.Info("starting: using the cached topology", "reason", reason)
 		return s.setView(best, 0)
 	}
+	for attempt := 1; ; attempt++ {
+		err := s.loadOrCreateCluster(ctx, cluster, best, replies, founders)
+		if founders == nil || s.opts.ExternalEtcd || !errors.Is(err, core.ErrMetaDown) || attempt == bootstrapAttempts {
+			return err
+		}
+		if err := s.waitToRetry(ctx, attempt-1, "waiting for this node's etcd member", err); err != nil {
+			return err
+		}
+	}
+}
+
+// bootstrapAttempts limits the attempts to create a cluster in the node's own etcd member. One slow
+// fsync can make an attempt time out.
+const bootstrapAttempts = 10
+
+// loadOrCreateCluster sets the first view. best is the newest topology of the cache file and the
+// replies, or nil. It creates a cluster only if founders is not nil.
+func (s *Server) loadOrCreateCluster(ctx context.Context, cluster string, best *core.Topology, replies []*helloReply, founders []core.Member) error {
 	t, revision, err := s.opts.Metadata.Load(ctx)
 	switch {
 	case err != nil && best == nil:

@@ -286,3 +286,50 @@ func TestRepeatedIncarnationHasNewDots(t *testing.T) {
 	}
 	require.NotEqual(t, firstReservation(time.Unix(1e9, 0)).Dot, firstReservation(time.Unix(1e9+1, 0)).Dot)
 }
+
+// stallingMetadata is an empty metadata store whose first calls time out. An update that times out
+// still takes effect.
+type stallingMetadata struct {
+	downMetadata
+	failedLoads int
+	failUpdate  bool
+	stored      *core.Topology
+}
+
+func (*stallingMetadata) Stale() error        { return nil }
+func (*stallingMetadata) Endpoints() []string { return nil }
+
+func (m *stallingMetadata) Load(context.Context) (*core.Topology, int64, error) {
+	m.failedLoads--
+	switch {
+	case m.failedLoads >= 0:
+		return nil, 0, core.ErrMetaDown
+	case m.stored == nil:
+		return nil, 0, nil
+	}
+	return m.stored, 1, nil
+}
+
+func (m *stallingMetadata) Update(_ context.Context, t *core.Topology, _ int64) (int64, error) {
+	if m.stored != nil {
+		return 0, core.ErrTopologyChanged
+	}
+	m.stored = t
+	if m.failUpdate {
+		return 0, core.ErrMetaDown
+	}
+	return 1, nil
+}
+
+func TestBootstrapRetriesTimeouts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := func(store *stallingMetadata) error {
+			s := New(Options{Self: n1, Store: memStore{storetest.NewMem()}, Metadata: store, BootstrapExpect: 1, Replicas: 3})
+			return s.findCluster(t.Context())
+		}
+		require.NoError(t, start(&stallingMetadata{}))
+		require.NoError(t, start(&stallingMetadata{failedLoads: 2}))
+		require.NoError(t, start(&stallingMetadata{failUpdate: true}))
+		require.ErrorIs(t, start(&stallingMetadata{failedLoads: 1000}), core.ErrMetaDown)
+	})
+}
