@@ -37,7 +37,11 @@ type servers struct {
 	addrs      []string // for clients and for peers
 }
 
+// startTimeout limits the wait until a server is ready. It may first have to catch up under load.
+const startTimeout = 2 * time.Minute
+
 func (s *servers) add(name, addr string, command proc.Command) {
+	command.Timeout = startTimeout
 	s.list = append(s.list, &server{Server: s.supervisor.Add(name, filepath.Join(s.dir, name+".log")), addr: addr, command: command})
 }
 
@@ -101,7 +105,7 @@ func (s *servers) addNode(cfg Config, kvnode, addr string) {
 	if faults != nil {
 		args = append(args, "--allow-faults")
 	}
-	s.add(name, addr, proc.Command{Path: kvnode, Args: args, Env: cfg.nodeEnv, Timeout: 2 * time.Minute})
+	s.add(name, addr, proc.Command{Path: kvnode, Args: args, Env: cfg.nodeEnv})
 	s.list[i].faults = faults
 }
 
@@ -140,7 +144,7 @@ func (s *servers) addNATS(cfg Config) error {
 	routes := addrs[cfg.Nodes:]
 	for i, name := range cfg.serverNames() {
 		args := []string{"--name", name, "--dir", filepath.Join(s.dir, name), "--client", addrs[i], "--peer", routes[i], "--cluster", strings.Join(routes, ",")}
-		s.add(name, addrs[i], proc.Command{Path: nats, Args: args, Timeout: 2 * time.Minute})
+		s.add(name, addrs[i], proc.Command{Path: nats, Args: args})
 	}
 	return nil
 }
