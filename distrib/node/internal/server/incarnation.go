@@ -26,6 +26,7 @@ var errNoUsableTime = errors.New("too few nodes of this release agree on a time 
 func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*helloReply, err error) {
 	m := s.Self()
 	info := recovery.ClusterInfo{ClusterID: s.topology().ClusterID, ID: m.ID, Incarnation: m.Incarnation}
+	s.storeIsStale.Store(s.stored.IsStale(withView(info, s.View()))) // the query may wait for a forced recovery
 	for attempt := 0; ; attempt++ {
 		if replies, err = s.queryLastIncarnation(ctx, attempt > 0); err != nil {
 			return 0, nil, err
@@ -40,7 +41,7 @@ func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*hell
 		if s.founder {
 			s.Decision = recovery.Decision{}
 		}
-		s.foundOldCopy.Store(s.Decision.MoveAside)
+		s.storeIsStale.Store(s.Decision.MoveAside)
 		if floor, ok := s.incarnationFloor(v, max(info.Incarnation, s.stored.Incarnation), replies); ok {
 			return floor, replies, nil
 		}

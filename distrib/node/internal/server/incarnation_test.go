@@ -173,14 +173,23 @@ func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
 	cluster := twoNodes()
 	cluster.Members = append(cluster.Members, core.Member{ID: 3, Name: "n3", Addr: "n3:1", Weight: n2.Weight})
 	oldCopy := recovery.StoredState{Identity: &recovery.Identity{ClusterID: cluster.ClusterID, ID: 1, Name: "n1"}, Incarnation: 6}
-	for name, stored := range map[string]recovery.StoredState{"empty store": {}, "old copy": oldCopy} {
+	marked := oldCopy
+	marked.Stale = true
+	for name, c := range map[string]struct {
+		stored          recovery.StoredState
+		lost, survivors []string
+	}{
+		"empty store":                {lost: []string{"n3"}, survivors: []string{"n2"}},
+		"old copy":                   {stored: oldCopy, lost: []string{"n3"}, survivors: []string{"n2"}},
+		"marked store without peers": {stored: marked, lost: []string{"n2", "n3"}},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := New(Options{
-					Self: n1, Store: memStore{storetest.NewMem()}, Metadata: freshMetadata{downMetadata{cached: cluster}},
-					Network: intactPeers{changingPeers{after: [2]peerState{{known: 7, noClock: true}, {down: true}}}},
+					Self: n1, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{cached: cluster},
+					Network: intactPeers{changingPeers{after: [2]peerState{{known: 7, noClock: true, down: c.survivors == nil}, {down: true}}}},
 				})
-				s.stored = stored
+				s.stored = c.stored
 				s.view.Store(newView(cluster, 0))
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
@@ -188,15 +197,15 @@ func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
 				go func() { started <- s.startIncarnation(ctx) }()
 				synctest.Wait()
 
-				report, err := s.Recover(ctx, &api.RecoverRequest{Lost: []string{"n3"}, DryRun: true})
+				report, err := s.Recover(ctx, &api.RecoverRequest{Lost: c.lost, DryRun: true})
 				require.NoError(t, err)
 				require.Equal(t, []string{"n1"}, report.Emptied)
 				require.NotEmpty(t, report.Ranges)
 				for _, r := range report.Ranges {
-					require.Equal(t, []string{"n2"}, r.Survivors)
+					require.Equal(t, c.survivors, r.Survivors)
 				}
 				cancel()
-				require.ErrorIs(t, <-started, errNoUsableTime)
+				require.ErrorIs(t, <-started, context.Canceled)
 			})
 		})
 	}

@@ -88,7 +88,7 @@ type Server struct {
 
 	storeSpeed atomic.Pointer[StoreSpeed] // nil until the store has been slow
 
-	foundOldCopy atomic.Bool // Decision.MoveAside, for the handlers that run during Start
+	storeIsStale atomic.Bool // Start will move the store aside
 	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
 	recovering   atomic.Bool // Recover is running
 

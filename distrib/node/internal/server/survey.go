@@ -36,7 +36,7 @@ func (s *Server) ownHoldings() (records, registers recovery.Holding) {
 	if s.started.Load() {
 		return s.Recovery.State().Holdings()
 	}
-	if s.stored.Identity == nil || s.foundOldCopy.Load() {
+	if s.stored.Identity == nil || s.storeIsStale.Load() {
 		return recovery.Lost, recovery.Lost
 	}
 	return s.stored.Holdings()
