@@ -202,7 +202,7 @@ func (m *engineBench) overwriteAll(ctx context.Context) (*int64, error) {
 		return nil, err
 	}
 	r, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
-	return new(min(r.Siblings+r.Stale+r.Missing+r.Wrong+r.Failed, m.cfg.Keys)), err
+	return new(min(r.Siblings+r.Stale+r.Missing+r.Wrong, m.cfg.Keys)), err
 }
 
 // record prints a progress line and adds a step to the results.
@@ -255,6 +255,11 @@ func (m *engineBench) recover(ctx context.Context) (*recovery, error) {
 // verify reads every key, and records the losses in r.
 func (m *engineBench) verify(ctx context.Context, r *recovery) error {
 	result, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
-	r.Lost, r.Siblings, r.Verified = result.Stale+result.Missing+result.Wrong+result.Failed, result.Siblings, true
+	if result.Failed > 0 {
+		m.progressf("  read %s keys with %s retries, for example after: %s\n", cli.Count(result.OK), cli.Count(result.Failed), result.Example)
+	}
+	r.Lost = result.Stale + result.Missing + result.Wrong
+	r.Siblings = result.Siblings
+	r.Verified = true
 	return err
 }

@@ -144,7 +144,7 @@ type generator struct {
 	writing          []atomic.Bool   // by key: a client of a pool is the key's writer
 	partial          Result          // results carried over by Step.Continue
 	partialLatencies *latencies      // latencies carried over by Step.Continue
-	filled           atomic.Int64    // number of puts of all fills that have succeeded
+	progress         atomic.Int64    // the number of keys that OpFill and OpVerify have completed
 }
 
 func newGenerator(job Job, target Target) *generator {

@@ -19,6 +19,7 @@ import (
 type memTarget struct {
 	latency     time.Duration
 	putErr      func(n int) error              // if set, returns the error for the nth write
+	getErr      func(n int) error              // the same for reads
 	applyFailed bool                           // apply an update even though it returns an error
 	tamper      func(values [][]byte) [][]byte // if set, alters the values that Get returns
 	mu          sync.Mutex                     // guards the fields below
@@ -45,6 +46,11 @@ func (m *memTarget) Get(_ context.Context, key []byte, visit func([]byte)) error
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.got++
+	if m.getErr != nil {
+		if err := m.getErr(m.got); err != nil {
+			return err
+		}
+	}
 	values := [][]byte{m.values[string(key)]}
 	if m.tamper != nil {
 		values = m.tamper(values)
@@ -338,5 +344,25 @@ func TestHotKey(t *testing.T) {
 		r := runSteps(t, m, Step{Op: OpLoad, Mix: Mix{Puts: 100, Hot: true}, Rate: 400, Duration: time.Second})
 		require.EqualValues(t, []int64{400, 200, 200, 200}, []int64{r.OK, r.Hot.OK, r.Puts.Count, r.Hot.Puts.Count})
 		require.Len(t, m.values, 1+5, "the hot key, and the keys of the two other clients")
+	})
+}
+
+func TestVerifyRetriesRejectedGets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		overloaded := errors.New("overloaded")
+		m := &memTarget{getErr: func(n int) error {
+			if n <= 25 {
+				return overloaded
+			}
+			return nil
+		}}
+		m.tamper = func([][]byte) [][]byte { return nil }
+		result := runSteps(t, m, fill, verify)
+		require.EqualValues(t, 25, result.Failed)
+		require.Equal(t, testJob().Keys, result.Missing, "every key is checked once")
+
+		m.getErr = func(int) error { return overloaded }
+		_, err := newGenerator(testJob(), m).run(t.Context(), verify)
+		require.EqualError(t, err, "verify: no get has succeeded for 1m0s: overloaded")
 	})
 }

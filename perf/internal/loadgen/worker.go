@@ -13,9 +13,9 @@ const (
 	MinValueSize = 16
 	// KeyDigits is the number of decimal digits that follow the prefix in a key.
 	KeyDigits = 10
-	// A put of the fill is retried every fillPause. The fill fails once no client has written a key
-	// for fillTimeout. An overloaded cluster rejects single puts for much longer.
-	fillPause, fillTimeout = 200 * time.Millisecond, time.Minute
+	// OpFill and OpVerify retry an operation every retryPause. They fail once no client has succeeded
+	// for stallTimeout. An overloaded cluster rejects single operations for much longer.
+	retryPause, stallTimeout = 200 * time.Millisecond, time.Minute
 )
 
 // worker is one client. It issues one operation at a time.
@@ -123,32 +123,39 @@ func (w *worker) sleepUntil(ctx context.Context, at time.Time) bool {
 func (w *worker) fill(ctx context.Context) error {
 	stride := max(1, w.step.Stride)
 	for index := w.id * stride; index < w.gen.keysOf(w.step); index += w.clients * stride {
-		filled := w.gen.filled.Load()
-		since := time.Now()
-		for !w.doPut(ctx, index, time.Now()) {
-			if now := w.gen.filled.Load(); now > filled {
-				filled = now
-				since = time.Now()
-			}
-			if time.Since(since) >= fillTimeout {
-				return fmt.Errorf("fill: no put has succeeded for %s: %s", fillTimeout, w.example)
-			}
-			if !w.sleepUntil(ctx, time.Now().Add(fillPause)) {
-				return ctx.Err()
-			}
+		if err := w.retry(ctx, "put", func() bool { return w.doPut(ctx, index, time.Now()) }); err != nil {
+			return err
 		}
-		w.gen.filled.Add(1)
 	}
 	return nil
+}
+
+// retry calls try until it reports success. name is the kind of operation.
+func (w *worker) retry(ctx context.Context, name string, try func() bool) error {
+	progress := w.gen.progress.Load()
+	since := time.Now()
+	for !try() {
+		if now := w.gen.progress.Load(); now > progress {
+			progress = now
+			since = time.Now()
+		}
+		if time.Since(since) >= stallTimeout {
+			return fmt.Errorf("%s: no %s has succeeded for %s: %s", w.step.Op, name, stallTimeout, w.example)
+		}
+		if !w.sleepUntil(ctx, time.Now().Add(retryPause)) {
+			return ctx.Err()
+		}
+	}
+	w.gen.progress.Add(1)
+	return ctx.Err()
 }
 
 // verify gets each key that this client owns and checks every byte of the value.
 func (w *worker) verify(ctx context.Context) error {
 	belongs := func(value []byte, index int64) bool { return w.gen.values.Check(value, index) == nil }
 	for index := w.id; index < w.gen.job.Keys; index += w.clients {
-		w.doGet(ctx, index, time.Now(), belongs)
-		if ctx.Err() != nil {
-			return ctx.Err()
+		if err := w.retry(ctx, "get", func() bool { return w.doGet(ctx, index, time.Now(), belongs) }); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -219,8 +226,9 @@ func (w *worker) doIncrement(ctx context.Context, from time.Time) {
 	w.recordSuccess(now)
 }
 
-// doGet reads a key and counts the result if it is wrong, missing or stale.
-func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs func(value []byte, index int64) bool) {
+// doGet reads a key and counts the result if it is wrong, missing or stale. It reports whether the
+// get returned a result.
+func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs func(value []byte, index int64) bool) bool {
 	want := w.gen.acked[index].Load() // must be loaded before the get starts
 	var found int
 	var newest uint64
@@ -235,7 +243,7 @@ func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs
 	})
 	if err != nil {
 		w.recordFailure(ctx, from, false, err)
-		return
+		return false
 	}
 	now := time.Now()
 	w.latencies.record(getSucceeded, from, now)
@@ -252,6 +260,7 @@ func (w *worker) doGet(ctx context.Context, index int64, from time.Time, belongs
 	if found > 1 {
 		w.siblings++
 	}
+	return true
 }
 
 // keyFor returns the key with the given index. The result is valid until the next call.
