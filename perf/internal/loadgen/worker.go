@@ -13,7 +13,7 @@ const (
 	MinValueSize = 16
 	// KeyDigits is the number of decimal digits that follow the prefix in a key.
 	KeyDigits = 10
-	// OpFill and OpVerify retry an operation every retryPause. They fail once no client has succeeded
+	// OpFill and OpVerify retry an operation every retryPause. They fail if no client succeeds
 	// for stallTimeout. An overloaded cluster rejects single operations for much longer.
 	retryPause, stallTimeout = 200 * time.Millisecond, time.Minute
 )
