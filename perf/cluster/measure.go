@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -201,7 +203,7 @@ func (m *engineBench) overwriteAll(ctx context.Context) (*int64, error) {
 	if _, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpFill, Mix: Mix{Plain: true}}); err != nil {
 		return nil, err
 	}
-	r, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
+	r, err := m.readAll(ctx)
 	return new(min(r.Siblings+r.Stale+r.Missing+r.Wrong, m.cfg.Keys)), err
 }
 
@@ -252,12 +254,18 @@ func (m *engineBench) recover(ctx context.Context) (*recovery, error) {
 	return r, g.Wait()
 }
 
+// readAll checks every key, and prints the reasons of any retries.
+func (m *engineBench) readAll(ctx context.Context) (loadgen.Result, error) {
+	result, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
+	for _, reason := range slices.Sorted(maps.Keys(result.Errors)) {
+		m.progressf("  retried %s gets: %s\n", cli.Count(result.Errors[reason]), reason)
+	}
+	return result, err
+}
+
 // verify reads every key, and records the losses in r.
 func (m *engineBench) verify(ctx context.Context, r *recovery) error {
-	result, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
-	if result.Failed > 0 {
-		m.progressf("  read %s keys with %s retries, for example after: %s\n", cli.Count(result.OK), cli.Count(result.Failed), result.Example)
-	}
+	result, err := m.readAll(ctx)
 	r.Lost = result.Stale + result.Missing + result.Wrong
 	r.Siblings = result.Siblings
 	r.Verified = true

@@ -37,7 +37,7 @@ type servers struct {
 	addrs      []string // for clients and for peers
 }
 
-// startTimeout limits the wait until a server is ready. It may have to catch up under load.
+// startTimeout limits the wait for a starting server, which may have to catch up under load.
 const startTimeout = 2 * time.Minute
 
 func (s *servers) add(name, addr string, command proc.Command) {

@@ -211,13 +211,16 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	} else {
 		err = runWorkers(ctx, workers, start, do)
 	}
+	addWorkerStats(&result, workers)
 	if err := errors.Join(err, profiled()); err != nil {
+		if bad := result.Stale + result.Missing + result.Wrong; bad > 0 {
+			err = fmt.Errorf("%w; %d earlier results were stale, missing or wrong", err, bad)
+		}
 		return Result{}, err
 	}
 	result.Step = s
 	result.Elapsed += time.Since(start)
 	result.ClientCPU += sysinfo.CPUTime() - cpu
-	addWorkerStats(&result, workers)
 	lat.summarize(&result)
 	if hot != nil {
 		result.Hot = &Result{Errors: map[string]int64{}}
@@ -290,8 +293,8 @@ func addWorkerStats(result *Result, workers []*worker) {
 		for reason, n := range w.errors {
 			result.Errors[reason] += n
 		}
-		if result.Example == "" {
-			result.Example = w.example
+		if w.lastErr != nil {
+			result.Example = w.lastErr.Error()
 		}
 	}
 	slices.Sort(gaps)

@@ -360,9 +360,26 @@ func TestVerifyRetriesRejectedGets(t *testing.T) {
 		result := runSteps(t, m, fill, verify)
 		require.EqualValues(t, 25, result.Failed)
 		require.Equal(t, testJob().Keys, result.Missing, "every key is checked once")
+	})
+}
 
-		m.getErr = func(int) error { return overloaded }
-		_, err := newGenerator(testJob(), m).run(t.Context(), verify)
-		require.EqualError(t, err, "verify: no get has succeeded for 1m0s: overloaded")
+func TestFailedVerifyReportsLastErrorAndLosses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &memTarget{tamper: func([][]byte) [][]byte { return nil }}
+		m.getErr = func(n int) error {
+			switch {
+			case n <= 3:
+				return nil
+			case n <= 25:
+				return errors.New("overloaded")
+			}
+			return errors.New("corrupt")
+		}
+		g := newGenerator(testJob(), m)
+		_, err := g.run(t.Context(), fill)
+		require.NoError(t, err)
+		_, err = g.run(t.Context(), verify)
+		require.ErrorContains(t, err, "verify: no get has succeeded for 1m0s: corrupt (key ")
+		require.ErrorContains(t, err, "3 earlier results were stale, missing or wrong")
 	})
 }

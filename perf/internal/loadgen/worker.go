@@ -37,7 +37,7 @@ type worker struct {
 
 	maxGap  time.Duration
 	errors  map[string]int64
-	example string
+	lastErr error
 }
 
 func newWorker(l *generator, s Step, id int, lat *latencies) *worker {
@@ -130,7 +130,8 @@ func (w *worker) fill(ctx context.Context) error {
 	return nil
 }
 
-// retry calls try until it reports success. name is the kind of operation.
+// retry calls try until it reports success, ctx ends, or no worker has succeeded for stallTimeout.
+// name is the kind of operation.
 func (w *worker) retry(ctx context.Context, name string, try func() bool) error {
 	progress := w.gen.progress.Load()
 	since := time.Now()
@@ -140,7 +141,7 @@ func (w *worker) retry(ctx context.Context, name string, try func() bool) error 
 			since = time.Now()
 		}
 		if time.Since(since) >= stallTimeout {
-			return fmt.Errorf("%s: no %s has succeeded for %s: %s", w.step.Op, name, stallTimeout, w.example)
+			return fmt.Errorf("%s: no %s has succeeded for %s: %w (key %q)", w.step.Op, name, stallTimeout, w.lastErr, w.key)
 		}
 		if !w.sleepUntil(ctx, time.Now().Add(retryPause)) {
 			return ctx.Err()
@@ -290,7 +291,5 @@ func (w *worker) recordFailure(ctx context.Context, from time.Time, put bool, er
 		w.failed++
 	}
 	w.errors[reason]++
-	if w.example == "" {
-		w.example = err.Error()
-	}
+	w.lastErr = err
 }
