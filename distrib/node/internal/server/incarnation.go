@@ -26,7 +26,8 @@ var errNoUsableTime = errors.New("too few nodes of this release agree on a time 
 func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*helloReply, err error) {
 	m := s.Self()
 	info := recovery.ClusterInfo{ClusterID: s.topology().ClusterID, ID: m.ID, Incarnation: m.Incarnation}
-	s.storeIsStale.Store(s.stored.IsStale(withView(info, s.View()))) // the query may wait for a forced recovery
+	// Recover reads the flag while queryLastIncarnation waits.
+	s.storeIsStale.Store(s.stored.IsStale(withView(info, s.View())))
 	for attempt := 0; ; attempt++ {
 		if replies, err = s.queryLastIncarnation(ctx, attempt > 0); err != nil {
 			return 0, nil, err

@@ -205,7 +205,11 @@ func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
 					require.Equal(t, c.survivors, r.Survivors)
 				}
 				cancel()
-				require.ErrorIs(t, <-started, context.Canceled)
+				err = <-started
+				require.ErrorIs(t, err, context.Canceled)
+				if c.survivors != nil {
+					require.ErrorIs(t, err, errNoUsableTime)
+				}
 			})
 		})
 	}
