@@ -87,18 +87,18 @@ load: build ## load and verify a data set, and print the write-amplification rep
 	bin/kvbench load --verify $(if $(DATASET),"$(DATASET)",--generate 60000)
 
 .PHONY: test
-test: check-tools vet ## the four-minute tier: every package; needs only Go and a C compiler
+test: check-tools vet ## the quick tier: every package; needs only Go and a C compiler
 	$(TEST) -p $(JOBS) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks (17 minutes); CI runs this
+test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
-acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
+acceptance: ## the slowest tests and checks, with a table of results; STEPS="sim" selects steps
 	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(call steps,$(ACCEPTANCE))
 
 .PHONY: test-deploy
-test-deploy: build ## as root, run the files in deploy/, power cuts and an upgrade (30 minutes); STEPS="power" selects steps
+test-deploy: build ## as root, run the files in deploy/, power cuts and an upgrade; STEPS="power" selects steps
 	@.ci/steps deploy/test/run $(call steps,$(DEPLOY))
 
 acceptance-tests acceptance-race mutants: export HUNG_AFTER = 1h
@@ -192,7 +192,7 @@ sim: ## simulate SEEDS clusters, starting at seed FROM
 	$(GO) test -count=1 -timeout 0 $(SIM) -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
 
 .PHONY: bench
-bench: build peers ## run the benchmarks (two to three hours) and write docs/results/benchmarks.md; STEPS="mission deep" selects steps
+bench: build peers ## run the benchmarks (about three hours) and write docs/results/benchmarks.md; STEPS="mission deep" selects steps
 	.ci/bench $(STEPS)
 
 .PHONY: microbench

@@ -24,8 +24,8 @@ import (
 //	err = db.Ingest("users.sst")
 //
 // After a method has failed, all later calls return the same error and no table is created. A
-// TableWriter uses two 1 MiB buffers, plus about 10 bytes per key for the filter and the index. It
-// is not safe for concurrent use.
+// TableWriter uses two 1 MiB buffers, and keeps the filter and the index in memory. It is not safe
+// for concurrent use.
 type TableWriter struct {
 	fs      *vfs.Dir // opts.FS, bound to the directory of path
 	path    string

@@ -25,13 +25,13 @@ directory as kvbench.
 three nodes with 256 MiB each, and writes a million values of 1,000 bytes. It then
 sends 1,000 operations per second and node, 80 % of them gets: to a healthy cluster,
 while a node is killed, paused, restarted and rebuilt, and at level linearizable. It
-also sends twice as much as the cluster can serve. It takes 15 to 25 minutes and
+also sends twice as much as the cluster can serve. It takes about 20 minutes and
 5 GB of disk, and writes a chart to mission.svg. --phases selects some of its steps.
 
 --scenario upkeep measures the bytes that three nodes read, write and send for a
 restart, missed writes, a corrupt block, a rebuild, a join, backups and a restore.
 It runs these events under a checked load, with 250,000 and with a million keys. It
-takes about 25 minutes and 7 GB of disk, and writes a chart to upkeep.svg.
+takes about 30 minutes and 7 GB of disk, and writes a chart to upkeep.svg.
 
 With --rate half, each phase first runs as fast as possible. It then runs in an
 open loop at half that rate, with latency measured from the scheduled start.

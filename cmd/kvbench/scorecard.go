@@ -45,8 +45,7 @@ func growthCommand(parsed *bool) *cobra.Command {
 		Short: "measure loads and reads as the data outgrows the memory",
 		Long: `Loads data in random order under a memory limit of 1 GiB, and then reads random
 keys. The sizes are 1GiB, 4GiB, 16GiB and metadata. In the last, cambium's filters
-and indexes are about twice the size of its block cache. Without arguments, all
-sizes run.`,
+and indexes exceed its block cache. Without arguments, all sizes run.`,
 		Example: "  kvbench growth --svg growth.svg\n  kvbench growth metadata --engine cambium",
 	}
 	scale := setupFlags(cmd.Flags(), c)

@@ -150,9 +150,9 @@ type Config struct {
 	// depending on the memory that the engine leaves.
 	MaxOperations     int
 	MaxOperationBytes int64
-	// MaxConnections limits the gRPC connections of clients, each of which takes about 100 KiB. At
-	// the limit, a new connection replaces an idle one. If there is none, the node rejects its
-	// operations. The HTTP port has its own limit of the same size. The default is 1024.
+	// MaxConnections limits the gRPC connections of clients. At the limit, a new connection
+	// replaces an idle one. If there is none, the node rejects its operations. The HTTP port has
+	// its own limit of the same size. The default is 1024.
 	MaxConnections int
 
 	// DisableReadReplicas keeps the node from holding copies of hot keys in memory, and from asking

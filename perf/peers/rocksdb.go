@@ -153,7 +153,7 @@ func (v rocksVariant) settings(cfg workload.Config) []setting {
 	list := append(commonSettings(s),
 		setting{"block cache", cli.Bytes(s.cache) + ", " + cacheKind},
 		setting{"version", version},
-		setting{"written in", "C++; cgo adds about 0.1 µs per call"},
+		setting{"written in", "C++, called through cgo"},
 		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "the WAL buffer is written after 1 MiB or 1 s"),
 		setting{"filters and indexes", "in the cache at high priority; pinned for L0"},
 		setting{"filter", "Bloom, 10 bits per key, every level"},
