@@ -365,7 +365,7 @@ func TestVerifyRetriesRejectedGets(t *testing.T) {
 
 func TestFailedVerifyReportsLastErrorAndLosses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &memTarget{tamper: func([][]byte) [][]byte { return nil }}
+		m := &memTarget{values: map[string][]byte{}, tamper: func([][]byte) [][]byte { return nil }}
 		m.getErr = func(n int) error {
 			switch {
 			case n <= 3:
