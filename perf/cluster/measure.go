@@ -258,7 +258,7 @@ func (m *engineBench) recover(ctx context.Context) (*recovery, error) {
 func (m *engineBench) readAll(ctx context.Context) (loadgen.Result, error) {
 	result, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpVerify})
 	for _, reason := range slices.Sorted(maps.Keys(result.Errors)) {
-		m.progressf("  retried %s gets: %s\n", cli.Count(result.Errors[reason]), reason)
+		m.progressf("  %s retries: %s\n", cli.Count(result.Errors[reason]), reason)
 	}
 	return result, err
 }
