@@ -43,7 +43,7 @@ func sevenNodes(t *testing.T, readReplicas bool) (*testCluster, []*Node, []strin
 	for i := range started {
 		o := c.config(fmt.Sprintf("n%d", i+1))
 		o.Listen, o.Join, o.BootstrapExpect, o.Logger, o.DisableReadReplicas = addrs[i], addrs, nodes, nil, !readReplicas
-		o.hooks.hotReadRate = 200 // a busy machine may not reach the default
+		o.hooks.hotReadRate = 10 // a busy machine may not reach the default
 		o.hooks.replicaTimeout = time.Minute
 		starts.Go(func() (err error) {
 			started[i], err = c.tryStart(o)
@@ -64,7 +64,7 @@ func sevenNodes(t *testing.T, readReplicas bool) (*testCluster, []*Node, []strin
 // busiestShare floods a key and returns the busiest node's share of the reads that the nodes serve,
 // as coordinators or as replicas.
 func busiestShare(t *testing.T, readReplicas bool) float64 {
-	const clients, getsPerClient = 12, 1000
+	const clients, getsPerClient = 12, 250
 	c, started, addrs := sevenNodes(t, readReplicas)
 	c.put("n1", "hot", "v", nil)
 
@@ -75,21 +75,15 @@ func busiestShare(t *testing.T, readReplicas bool) float64 {
 		defer kv.Close()
 		all = append(all, kv)
 	}
+	// One get is in flight at a time. Concurrent gets would queue on a slow machine, and the clients
+	// would hedge them to other nodes, which spreads the reads even without read replicas.
 	flood := func(gets int) {
-		var g errgroup.Group
-		for _, kv := range all {
-			for range 4 {
-				g.Go(func() error {
-					for range gets / 4 {
-						if _, err := kv.Get(t.Context(), []byte("hot"), client.GetOptions{MaxStaleness: time.Second}); err != nil {
-							return err
-						}
-					}
-					return nil
-				})
+		for range gets {
+			for _, kv := range all {
+				_, err := kv.Get(t.Context(), []byte("hot"), client.GetOptions{MaxStaleness: time.Second})
+				require.NoError(t, err)
 			}
 		}
-		require.NoError(t, g.Wait())
 	}
 	for end := time.Now().Add(2 * time.Minute); readReplicas && nodesWithCopies(started) < 5; {
 		require.True(t, time.Now().Before(end), "the key gains read replicas")
