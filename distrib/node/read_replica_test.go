@@ -75,8 +75,8 @@ func busiestShare(t *testing.T, readReplicas bool) float64 {
 		defer kv.Close()
 		all = append(all, kv)
 	}
-	// One get is in flight at a time. Concurrent gets would queue on a slow machine, and the clients
-	// would hedge them to other nodes, which spreads the reads even without read replicas.
+	// One get is in flight at a time. Concurrent gets would queue on a slow machine, and the
+	// clients would hedge them to other nodes even without read replicas.
 	flood := func(gets int) {
 		for range gets {
 			for _, kv := range all {
