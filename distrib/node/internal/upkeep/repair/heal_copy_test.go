@@ -93,7 +93,12 @@ func TestDroppedTailBesideCorruptRange(t *testing.T) {
 		n := c.startOn(1, store)
 		n.opts.Self.Incarnation = 2
 		require.NoError(t, errors.Join(n.Recovery.SetRebuild(recovery.RebuildFromAll), n.Recovery.Rejoin(c.topology.Epoch), n.MarkOwnedDirty()))
+		// Recording the loss suspends the store, which fails the concurrent copies of other ranges.
+		// Each step may therefore need one retry.
 		n.tryRebuild(t.Context(), recovery.RebuildFromAll)
+		if !n.state().HasRecords() {
+			n.tryRebuild(t.Context(), recovery.RebuildFromAll)
+		}
 		if n.tryRestoreRegisters(t.Context()) != nil {
 			require.NoError(t, n.tryRestoreRegisters(t.Context()))
 		}
