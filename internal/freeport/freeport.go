@@ -74,8 +74,18 @@ func Find(host string, n int) (addrs []string, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("find a free port on %s: %w", host, err)
 		}
-		l.Close()
+		Release(l)
 		addrs = append(addrs, l.Addr().String())
 	}
 	return nil, fmt.Errorf("find %d free ports on %s: almost all ports from %d to %d are in use", n, host, first, end-1)
+}
+
+// Release closes the TCP listener l so that a server can bind its port immediately. Close alone
+// leaves the port in use while a child process is between fork and exec, because the child has a
+// copy of the socket. On Linux, a shutdown stops all copies from listening.
+func Release(l net.Listener) {
+	if raw, err := l.(*net.TCPListener).SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RD) })
+	}
+	l.Close()
 }

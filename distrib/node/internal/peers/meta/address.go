@@ -82,7 +82,7 @@ func (t memberConfig) withFreePorts(o EmbeddedOptions) (memberConfig, error) {
 		if err != nil {
 			return t, err
 		}
-		defer l.Close() // held until both ports are chosen, so that they differ
+		defer freeport.Release(l) // held until both ports are chosen, so that they differ
 		*ports[i] = l.Addr().(*net.TCPAddr).Port
 	}
 	return t.relocated(o), nil
