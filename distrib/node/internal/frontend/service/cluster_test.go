@@ -141,6 +141,8 @@ func (c *cluster) serve(t testing.TB) {
 	go g.Serve(admission.Limit(listener, admission.Limits{Unauthenticated: 100, CallBytes: testCallBytes}))
 	conn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(listener.Dial),
+		// gRPC would grow the window up to 16 MiB, depending on timing. Some tests fill it.
+		grpc.WithStaticStreamWindowSize(64<<10),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	require.NoError(t, err)
 	c.conn, c.client = conn, api.NewKVClient(conn)
