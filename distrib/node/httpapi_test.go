@@ -290,7 +290,8 @@ func idempotencyKey(at time.Time) string {
 // testHTTPLostRaces sends concurrent writes whose conditions always hold, and then repeats them.
 func testHTTPLostRaces(t *testing.T, c httpClient) {
 	for round, condition := range slices.Repeat([]string{"If-Match: *", `If-None-Match: "x"`}, 3) {
-		key := fmt.Sprint("/v1/kv/race", round)
+		// The last winner needs dozens of consecutive round trips.
+		key := fmt.Sprintf("/v1/kv/race%d?timeout=%s", round, longTimeout)
 		c.want(204, "PUT", key, "old", "If-None-Match: *")
 		var ids [6]string
 		var replies [len(ids)]httpReply
@@ -467,6 +468,19 @@ func TestHTTPRoles(t *testing.T) {
 	withCertificate.want(204, "DELETE", order, "")
 }
 
+// TestHTTPLostRacesAcrossNodes covers writes that a node forwards to the key's proposer. A failover
+// may abort such a write, so the nodes must not give up on a peer that is merely slow.
+func TestHTTPLostRacesAcrossNodes(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	cluster := &testCluster{}
+	cluster.adjust = func(o *Config) { o.HTTP, o.hooks.replicaTimeout = cluster.host+":0", time.Minute }
+	cluster.init(t, 3)
+	cluster.awaitRegisters()
+	cluster.awaitGossip()
+	testHTTPLostRaces(t, newHTTPClient(t, cluster.nodes["n1"], nil))
+}
+
 func TestHTTPOutcomes(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -474,7 +488,6 @@ func TestHTTPOutcomes(t *testing.T) {
 	cluster.awaitRegisters()
 	cluster.awaitGossip()
 	c, other := newHTTPClient(t, cluster.nodes["n1"], nil), newHTTPClient(t, cluster.nodes["n2"], nil)
-	testHTTPLostRaces(t, c)
 	context := c.want(204, "PUT", "/v1/kv/k?consistency=all", "old").Get("Cambium-Context")
 	delayPeers := func(d time.Duration) {
 		cluster.nodes["n2"].faults.Set(nil, nil, d)
