@@ -58,6 +58,9 @@ type readCost struct{ uniform, zipfian, missing float64 }
 // measure runs each workload on a warm cache, and checks the limits on memory.
 func (g *growthDB) measure() readCost {
 	const gets = 4000
+	// A concurrent survey would add its own reads and pinned blocks to the counts.
+	require.NoError(g.t, g.reclaimer.lock.Acquire(g.t.Context(), 1))
+	defer g.reclaimer.lock.Release(1)
 	rng := rand.New(rand.NewPCG(1, 2))
 	zipf := rand.NewZipf(rng, 1.1, 1, uint64(g.keys-1))
 	run := func(next func() int) float64 {
