@@ -383,7 +383,7 @@ func (db *DB) waitBackground(ctx context.Context) error {
 		if err := s.err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if s.running() == 0 && !s.purges.running && len(db.immutable) == 0 {
+		if s.running() == 0 && s.maintaining == 0 && !s.purges.running && len(db.immutable) == 0 {
 			if _, version, plan := db.pickPlan(s.beginPick(), false); plan != nil {
 				version.Unref()
 			} else if !db.obsolete.busy() && !db.puncher.rebuilding.Load() {

@@ -22,6 +22,7 @@ func (db *DB) maintenanceLoop() {
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
+		end := db.scheduler.beginMaintenance()
 		db.pool.chargeWAL(db.visibleSeq.Load())
 		db.pool.resizeBlockCache(db.loadMemtableGroups(), true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
@@ -45,6 +46,7 @@ func (db *DB) maintenanceLoop() {
 		if db.scheduler.state().lastPick.postponed {
 			db.scheduler.schedule()
 		}
+		end()
 	}
 }
 

@@ -119,9 +119,11 @@ func (db *DB) reclaimLoop() {
 		case <-db.reclaimer.wake:
 		case <-time.After(db.opts.tuning.maintenanceInterval):
 		}
+		end := db.scheduler.beginMaintenance()
 		if db.surveyGarbage(db.ctx, surveyBudget) {
 			db.tryStartFlush()
 		}
+		end()
 	}
 }
 

@@ -132,3 +132,28 @@ func TestForeignTablesAreRewrittenOnlyForGarbage(t *testing.T) {
 		require.Less(t, db.Metrics().Space.Tables, int64(2_200_000))
 	})
 }
+
+// TestWaitIdleDuringSurvey drops a family while a slow survey keeps its table alive.
+func TestWaitIdleDuringSurvey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := vfs.NewMem()
+		fault := vfs.NewFault(mem)
+		db := open(t, "db", small(fault))
+		f, err := db.CreateFamily("dropped", nil)
+		require.NoError(t, err)
+		require.NoError(t, f.Put([]byte("k"), nil, nil))
+		flushAndWait(t, db)
+		require.NoError(t, db.Close())
+
+		db = open(t, "db", small(fault))
+		defer db.Close()
+		fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: "*.sst", Delay: 10 * time.Second})
+		fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: "*.sst", Delay: time.Second})
+		require.NoError(t, existingFamily(db, "dropped").Put([]byte("k"), nil, nil)) // the survey reads overwritten tables
+		time.Sleep(2 * time.Second)
+		require.NoError(t, db.DropFamily("dropped"))
+		time.Sleep(2 * time.Second)
+		require.Equal(t, 1, countFiles(t, mem, "*.sst"), "the survey should still be reading")
+		requireNoDataFiles(t, mem, db)
+	})
+}

@@ -55,6 +55,7 @@ type schedulerState struct {
 	compacting    int // workers busy with compactions
 	manualWorkers int // those of them that help a manual job
 	manual        int // running calls of Compact
+	maintaining   int // running rounds of periodic work
 	pauses        int // callers that keep automatic compactions from starting
 	picks         int // automatic compactions started so far
 	lastPick      pickState
@@ -213,6 +214,13 @@ func (s *scheduler) beginManual() (end func()) {
 		s.update(func() { s.manual-- })
 		s.schedule()
 	}
+}
+
+// beginMaintenance counts a round of periodic work until the caller calls end. WaitIdle waits for
+// such work, because it may hold an old version and thereby delay the deletion of its files.
+func (s *scheduler) beginMaintenance() (end func()) {
+	s.update(func() { s.maintaining++ })
+	return func() { s.update(func() { s.maintaining-- }) }
 }
 
 // noteSchedules returns a function that starts the compactions that the caller has held up since.
