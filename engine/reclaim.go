@@ -119,11 +119,9 @@ func (db *DB) reclaimLoop() {
 		case <-db.reclaimer.wake:
 		case <-time.After(db.opts.tuning.maintenanceInterval):
 		}
-		end := db.scheduler.beginMaintenance()
 		if db.surveyGarbage(db.ctx, surveyBudget) {
 			db.tryStartFlush()
 		}
-		end()
 	}
 }
 
@@ -154,6 +152,7 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 		return false
 	}
 	defer r.lock.Release(1)
+	defer db.scheduler.beginMaintenance()()
 	if r.windowStart.IsZero() { // the first survey
 		versions := db.set.All()
 		r.ages.restore(versions.Tables(), db.now())

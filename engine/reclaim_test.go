@@ -149,7 +149,8 @@ func TestWaitIdleDuringSurvey(t *testing.T) {
 		defer db.Close()
 		fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: "*.sst", Delay: 10 * time.Second})
 		fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: "*.sst", Delay: time.Second})
-		require.NoError(t, existingFamily(db, "dropped").Put([]byte("k"), nil, nil)) // the survey reads overwritten tables
+		// The survey reads a table only if newer writes overlap it.
+		require.NoError(t, existingFamily(db, "dropped").Put([]byte("k"), nil, nil))
 		time.Sleep(2 * time.Second)
 		require.NoError(t, db.DropFamily("dropped"))
 		time.Sleep(2 * time.Second)

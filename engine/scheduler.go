@@ -55,7 +55,7 @@ type schedulerState struct {
 	compacting    int // workers busy with compactions
 	manualWorkers int // those of them that help a manual job
 	manual        int // running calls of Compact
-	maintaining   int // running rounds of periodic work
+	maintaining   int // running surveys and ticks of maintenanceLoop
 	pauses        int // callers that keep automatic compactions from starting
 	picks         int // automatic compactions started so far
 	lastPick      pickState
@@ -216,8 +216,8 @@ func (s *scheduler) beginManual() (end func()) {
 	}
 }
 
-// beginMaintenance counts a round of periodic work until the caller calls end. WaitIdle waits for
-// such work, because it may hold an old version and thereby delay the deletion of its files.
+// beginMaintenance counts a survey or a tick of maintenanceLoop until the caller calls end.
+// WaitIdle waits for them, because they may hold a version whose files are otherwise obsolete.
 func (s *scheduler) beginMaintenance() (end func()) {
 	s.update(func() { s.maintaining++ })
 	return func() { s.update(func() { s.maintaining-- }) }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,6 +28,8 @@ func growthKey(i int) []byte { return fmt.Appendf(nil, "key%013d", i) }
 func openGrowthDB(t *testing.T, fs vfs.FS, cacheBytes int64) *growthDB {
 	o := &Options{FS: fs, MemoryBudget: MinMemoryBudget, Sync: SyncNone, Compression: Snappy, VerifyRate: -1, MaxOpenFiles: 1000}
 	o.tuning.cacheBytes = cacheBytes
+	// A periodic survey would add its own reads and pinned blocks to the counts.
+	o.tuning.maintenanceInterval = time.Hour
 	db, err := Open("db", o)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = db.Close() }) // the test may have closed it
@@ -58,9 +61,6 @@ type readCost struct{ uniform, zipfian, missing float64 }
 // measure runs each workload on a warm cache, and checks the limits on memory.
 func (g *growthDB) measure() readCost {
 	const gets = 4000
-	// A concurrent survey would add its own reads and pinned blocks to the counts.
-	require.NoError(g.t, g.reclaimer.lock.Acquire(g.t.Context(), 1))
-	defer g.reclaimer.lock.Release(1)
 	rng := rand.New(rand.NewPCG(1, 2))
 	zipf := rand.NewZipf(rng, 1.1, 1, uint64(g.keys-1))
 	run := func(next func() int) float64 {
