@@ -84,13 +84,20 @@ func (w *watchTest) followKey(key string, level client.Level) {
 	})
 }
 
-// expect lets ten seconds pass. It checks the state, and the number of values that clients have
-// received since the last call. It returns the number of values in the replies of replicas.
-func (w *watchTest) expect(state string, received int64) (read int64) {
+// expectState lets ten seconds pass and checks the state. It returns the number of values that
+// clients have received since the last call.
+func (w *watchTest) expectState(state string) (received int64) {
 	w.t.Helper()
 	time.Sleep(10 * time.Second)
 	require.Equal(w.t, state, w.state.Load())
-	require.Equal(w.t, received, w.clientBytes.Swap(0)/watchedBytes, "values sent to the client")
+	return w.clientBytes.Swap(0) / watchedBytes
+}
+
+// expect checks the state and the received values. It returns the number of values in the replies
+// of replicas.
+func (w *watchTest) expect(state string, received int64) (read int64) {
+	w.t.Helper()
+	require.Equal(w.t, received, w.expectState(state), "values sent to the client")
 	return (w.recordBytes.Swap(0) + w.replyBytes.Swap(0)) / watchedBytes
 }
 
@@ -180,10 +187,20 @@ func TestKeyWatchMovesOnlyChangedValues(t *testing.T) {
 			w.expect("", 0)
 			w.put("p/k", "c", client.PutOptions{})
 			w.expect("c", 1)
-			w.failOver()
-			require.Zero(w.t, w.expect("c", 0), "failover")
 			w.delete("p/k", client.DeleteOptions{Level: level})
 			w.expect("", 0)
+			w.put("p/k", "d", client.PutOptions{})
+			w.expect("d", 1)
+			w.failOver()
+			require.Zero(w.t, w.expect("d", 0), "failover")
+			w.delete("p/k", client.DeleteOptions{Level: level})
+			if consistency != client.One {
+				w.expect("", 0)
+				return
+			}
+			// The watch now waits on one replica and may read from the other. If the read arrives
+			// before the delete, it returns the old value once more.
+			require.LessOrEqual(w.t, w.expectState(""), int64(1), "values sent to the client")
 		})
 	}
 }
