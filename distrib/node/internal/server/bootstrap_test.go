@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -43,6 +44,10 @@ type ownStore struct {
 
 func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology, _ bool) error {
 	m.known = known
+	return nil
+}
+func (m *ownStore) Save(t *core.Topology) error {
+	m.cached = t
 	return nil
 }
 func (m *ownStore) Endpoints() []string { return []string{"etcd"} }
@@ -154,6 +159,26 @@ func TestBootstrap(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestFounderCrashesBeforePeersHear restarts a founder that has recorded its identity, while no other
+// node has the topology.
+func TestFounderCrashesBeforePeersHear(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var b switchboard
+		founder := b.add("a:2:ab")
+		cluster := newClusterID()
+		require.NoError(t, founder.bootstrap(ctx, cluster, []core.Member{founder.Self(), {Name: "b", Addr: "b"}}))
+
+		restarted, peer := b.add("a:2:ab"), b.add("b:2:ab")
+		restarted.opts.Metadata = founder.opts.Metadata
+		restarted.stored.Identity = &recovery.Identity{ClusterID: cluster, ID: 1, Name: "a"}
+		require.NoError(t, restarted.findCluster(ctx))
+		require.NoError(t, peer.findCluster(ctx))
+		require.Equal(t, cluster, peer.topology().ClusterID)
+	})
 }
 
 // TestOneFounder gives the nodes random join lists that have one node in common. They may fail to

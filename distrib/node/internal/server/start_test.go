@@ -296,8 +296,9 @@ type stallingMetadata struct {
 	stored      *core.Topology
 }
 
-func (*stallingMetadata) Stale() error        { return nil }
-func (*stallingMetadata) Endpoints() []string { return nil }
+func (*stallingMetadata) Stale() error              { return nil }
+func (*stallingMetadata) Endpoints() []string       { return nil }
+func (*stallingMetadata) Save(*core.Topology) error { return nil }
 
 func (m *stallingMetadata) Load(context.Context) (*core.Topology, int64, error) {
 	m.failedLoads--
