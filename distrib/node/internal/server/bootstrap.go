@@ -215,7 +215,7 @@ func (s *Server) bootstrap(ctx context.Context, cluster string, founders []core.
 	switch {
 	case err == nil:
 		s.opts.Logger.Info("created a new cluster", "cluster", cluster, "members", len(founders))
-		// The cache must be written before the store gets its identity. After a crash, a node with
+		// The cache must be written before the node records its identity. After a crash, a node with
 		// only an identity waits for the topology of a peer, and no peer may have one yet.
 		err = s.opts.Metadata.Save(t)
 	case errors.Is(err, core.ErrTopologyChanged):

@@ -161,8 +161,8 @@ func TestBootstrap(t *testing.T) {
 	}
 }
 
-// TestFounderCrashesBeforePeersHear restarts a founder that has recorded its identity, while no other
-// node has the topology.
+// TestFounderCrashesBeforePeersHear restarts a founder that has recorded its identity, while no
+// other node has the topology.
 func TestFounderCrashesBeforePeersHear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

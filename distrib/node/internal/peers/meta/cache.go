@@ -135,7 +135,7 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 	})
 }
 
-// Save caches a topology that came from another node, unless a newer one is cached.
+// Save caches a topology that did not come from Load or Watch, unless a newer one is cached.
 func (c *Cache) Save(t *core.Topology) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
