@@ -215,8 +215,8 @@ func (s *Server) bootstrap(ctx context.Context, cluster string, founders []core.
 	switch {
 	case err == nil:
 		s.opts.Logger.Info("created a new cluster", "cluster", cluster, "members", len(founders))
-		// The cache must be written before the node records its identity. After a crash, a node with
-		// only an identity waits for the topology of a peer, and no peer may have one yet.
+		// The cache must be written before the node records its identity. After a crash, a node
+		// with only an identity waits for the topology of a peer, and no peer may have one yet.
 		err = s.opts.Metadata.Save(t)
 	case errors.Is(err, core.ErrTopologyChanged):
 		t, revision, err = s.opts.Metadata.Load(ctx)
