@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,6 +41,7 @@ func (b *switchboard) Hello(ctx context.Context, addr string, r *api.HelloReques
 type ownStore struct {
 	downMetadata
 	known *core.Topology
+	saved atomic.Pointer[core.Topology]
 }
 
 func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology, _ bool) error {
@@ -47,11 +49,12 @@ func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology, _ boo
 	return nil
 }
 func (m *ownStore) Save(t *core.Topology) error {
-	m.cached = t
+	m.saved.Store(t)
 	return nil
 }
-func (m *ownStore) Endpoints() []string { return []string{"etcd"} }
-func (m *ownStore) Stale() error        { return nil }
+func (m *ownStore) Cached() *core.Topology { return m.saved.Load() }
+func (m *ownStore) Endpoints() []string    { return []string{"etcd"} }
+func (m *ownStore) Stale() error           { return nil }
 func (m *ownStore) Load(context.Context) (*core.Topology, int64, error) {
 	if m.known != nil {
 		return nil, 0, core.ErrMetaDown
