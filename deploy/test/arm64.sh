@@ -44,4 +44,4 @@ skipped+='|TestCumulativeStatsMatchKernel' # its statx reports no direct I/O, so
 
 say "the engine's short tests pass, without $skipped"
 go list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine |
-  GOGC=400 xargs go test -short -count=1 -vet=off -timeout 50m -skip "^($skipped)\$" ./engine
+  GOGC=400 xargs go test -short -count=1 -vet=off -timeout 20m -skip "^($skipped)\$" ./engine
