@@ -41,7 +41,7 @@ func (b *switchboard) Hello(ctx context.Context, addr string, r *api.HelloReques
 type ownStore struct {
 	downMetadata
 	known *core.Topology
-	saved atomic.Pointer[core.Topology]
+	saved atomic.Pointer[core.Topology] // read by the Hello calls of other servers
 }
 
 func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology, _ bool) error {
