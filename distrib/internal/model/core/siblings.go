@@ -34,6 +34,19 @@ func CheckSiblings(r Record, past vclock.Clock) error {
 	return nil
 }
 
+// CountSiblings returns the number of siblings that a write reports if it leaves the record r. Like
+// AsOf, it omits expiry tombstones. The result is at least 1, because such a tombstone may already
+// have replaced the write.
+func CountSiblings(r Record) int {
+	n := 0
+	for i := range r {
+		if !IsExpiryTombstone(&r[i].Value) {
+			n++
+		}
+	}
+	return max(n, 1)
+}
+
 // Latest returns the sibling of r that distrib.LastWriteWins picks, as a record of one version. It
 // may be a tombstone or have expired. The result is empty if r is.
 func Latest(r Record) Record {

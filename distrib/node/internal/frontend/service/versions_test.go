@@ -3,6 +3,7 @@ package service
 import (
 	"io"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -67,6 +68,28 @@ func TestSiblingLimit(t *testing.T) {
 			require.Equal(t, []string{"new"}, values(do(get(read))), "%s", key)
 		}
 	}
+}
+
+// TestPutDoesNotCountExpiryTombstones lets a linearizable get replace an expired value with a
+// tombstone between the reservation of a put and its store. Gets hide that tombstone, so the put
+// must not report it as a sibling.
+func TestPutDoesNotCountExpiryTombstones(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		key, all := []byte("k"), level(api.Consistency_ALL)
+		read := get(&api.GetRequest{Key: key, Level: all})
+		stale := do(read).GetGet().Context
+		c.plant(t, key, distrib.Value{Data: []byte("old"), Expires: 1})
+		first := withTicket(t, do, &api.PutRequest{Key: key, Value: []byte("a"), Context: stale, Level: all})
+		second := withTicket(t, do, &api.PutRequest{Key: key, Value: []byte("b"), Context: stale, Level: all})
+		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
+		time.Sleep(time.Second) // the replicas learn the tombstone
+
+		require.EqualValues(t, 1, do(put(first)).GetPut().GetSiblings())
+		require.EqualValues(t, 1, do(put(first)).GetPut().GetSiblings(), "retry")
+		require.Equal(t, []string{"a"}, values(do(read)))
+		require.EqualValues(t, 2, do(put(second)).GetPut().GetSiblings(), "concurrent put")
+		require.Equal(t, []string{"a", "b"}, values(do(read)))
+	})
 }
 
 func TestLastWriteWins(t *testing.T) {

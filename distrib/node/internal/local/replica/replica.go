@@ -297,7 +297,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 // MergeResult describes a record after Merge.
 type MergeResult struct {
 	Changed  bool // the record has gained a version
-	Siblings int  // the number of its versions
+	Siblings int  // see core.CountSiblings
 }
 
 // Merge merges versions of key into the local record.
@@ -313,12 +313,12 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result M
 	}
 	record := vclock.Merge(h.Record, other)
 	if vclock.SameVersions(h.Record, record) {
-		return MergeResult{Siblings: len(record)}, r.syncStore(sync)
+		return MergeResult{Siblings: core.CountSiblings(record)}, r.syncStore(sync)
 	}
 	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
-	return MergeResult{Changed: true, Siblings: len(record)}, nil
+	return MergeResult{Changed: true, Siblings: core.CountSiblings(record)}, nil
 }
 
 // Sync makes all writes that completed before the call durable.
