@@ -212,7 +212,7 @@ func IsTransfer(ctx context.Context) bool { return ctx.Value(transferKey{}) != n
 // slices.
 type Transport interface {
 	Reserve(ctx context.Context, to uint64, r *ReserveRequest) (*Reservation, error)
-	// Merge returns CountSiblings of the node's record afterwards.
+	// Merge returns the number of siblings in the node's record afterwards; see CountSiblings.
 	Merge(ctx context.Context, to uint64, r *MergeRequest) (siblings int, err error)
 	Read(ctx context.Context, to uint64, r *ReadRequest) (*ReadReply, error)
 	RangeHashes(ctx context.Context, to uint64, r *RangeHashesRequest) ([]RangeHash, error)

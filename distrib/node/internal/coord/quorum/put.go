@@ -34,7 +34,7 @@ type WriteResult struct {
 	Dot vclock.Dot
 	// Context covers this write and the versions that it overwrote.
 	Context vclock.Clock
-	// Siblings is the highest core.CountSiblings of a replica's record when it acknowledged.
+	// Siblings is the highest number of siblings that a replica had when it acknowledged.
 	Siblings int
 	// Acks lists the replicas that counted toward the quorum.
 	Acks []Ack

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -121,6 +122,9 @@ func reportOf(key []byte, ns *core.Namespace, answers []answer[storedCopy], f *f
 	report.Context = core.AppendContext(nil, key, vclock.Context(merged))
 	if ns.LastWriteWins() {
 		merged = core.Latest(merged)
+	}
+	if _, live := core.AsOf(merged, f.now); live > 0 { // a get hides these tombstones too
+		merged = slices.DeleteFunc(slices.Clone(merged), func(s distrib.Sibling) bool { return core.IsExpiryTombstone(&s.Value) })
 	}
 	report.Versions = f.versions(merged)
 	return report

@@ -83,6 +83,12 @@ func TestPutDoesNotCountExpiryTombstones(t *testing.T) {
 		second := withTicket(t, do, &api.PutRequest{Key: key, Value: []byte("b"), Context: stale, Level: all})
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 		time.Sleep(time.Second) // the replicas learn the tombstone
+		for _, n := range c.nodes {
+			record, err := n.Data.Read(key)
+			require.NoError(t, err)
+			require.Len(t, record, 1)
+			require.True(t, core.IsExpiryTombstone(&record[0].Value))
+		}
 
 		require.EqualValues(t, 1, do(put(first)).GetPut().GetSiblings())
 		require.EqualValues(t, 1, do(put(first)).GetPut().GetSiblings(), "retry")
