@@ -1328,6 +1328,8 @@ type PutResponse struct {
 	// replace this one without reading first.
 	Context []byte `protobuf:"bytes,1,opt,name=context,proto3" json:"context,omitempty"`
 	// The number of siblings after the write. More than 1 means that it was concurrent with others.
+	// The tombstone of a delete counts, so two concurrent deletes report 2 although a get finds
+	// nothing. A tombstone that has replaced an expired value does not count.
 	Siblings uint32 `protobuf:"varint,2,opt,name=siblings,proto3" json:"siblings,omitempty"`
 	// The nodes that counted towards the write quorum. It is empty for a linearizable write.
 	Acknowledged []*Ack `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"`

@@ -79,7 +79,8 @@ type Put struct {
 	// the key to replace this one without reading first.
 	Context []byte
 	// Siblings is the number of siblings after the write, as far as the coordinator knows.
-	// More than 1 means that the write was concurrent with others.
+	// More than 1 means that the write was concurrent with others. The tombstone of a delete
+	// counts, but a tombstone that has replaced an expired value does not.
 	Siblings int
 	// Acknowledged lists the nodes that counted towards the write quorum. It is empty for a
 	// linearizable write, which takes a majority of the key's replicas.

@@ -35,8 +35,8 @@ func CheckSiblings(r Record, past vclock.Clock) error {
 }
 
 // CountSiblings returns the number of siblings that a write reports. r is the record after the
-// write. Expiry tombstones do not count, because gets hide them. The result is at least 1, because
-// such a tombstone may already have replaced the write.
+// write. Expiry tombstones do not count, because gets hide them beside a live value. The result is
+// at least 1, because such a tombstone may already have replaced the write.
 func CountSiblings(r Record) int {
 	n := 0
 	for i := range r {

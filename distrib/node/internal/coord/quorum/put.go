@@ -35,6 +35,7 @@ type WriteResult struct {
 	// Context covers this write and the versions that it overwrote.
 	Context vclock.Clock
 	// Siblings is the highest number of siblings that a replica had when it acknowledged.
+	// See core.CountSiblings.
 	Siblings int
 	// Acks lists the replicas that counted toward the quorum.
 	Acks []Ack

@@ -63,7 +63,8 @@ type keyReport struct {
 	Token    string    `json:"token"`
 	Now      int64     `json:"now"` // the cluster's time in Unix milliseconds
 	Replicas []keyCopy `json:"replicas"`
-	// Versions is the merge of all copies that were read. Context covers exactly those copies.
+	// Versions is the merge of all copies that were read, without the siblings that a get hides.
+	// Context covers exactly those copies, including the hidden siblings.
 	Versions    []version `json:"versions"`
 	Context     []byte    `json:"context"`
 	HasRegister bool      `json:"has_register"`
@@ -123,7 +124,9 @@ func reportOf(key []byte, ns *core.Namespace, answers []answer[storedCopy], f *f
 	if ns.LastWriteWins() {
 		merged = core.Latest(merged)
 	}
-	if _, live := core.AsOf(merged, f.now); live > 0 { // a get hides these tombstones too
+	// A get hides expiry tombstones beside a live value, so they are not a conflict. The page
+	// cannot use the record that AsOf returns, because AsOf turns expired values into deletes.
+	if _, live := core.AsOf(merged, f.now); live > 0 {
 		merged = slices.DeleteFunc(slices.Clone(merged), func(s distrib.Sibling) bool { return core.IsExpiryTombstone(&s.Value) })
 	}
 	report.Versions = f.versions(merged)
