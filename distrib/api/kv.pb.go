@@ -1328,8 +1328,11 @@ type PutResponse struct {
 	// replace this one without reading first.
 	Context []byte `protobuf:"bytes,1,opt,name=context,proto3" json:"context,omitempty"`
 	// The number of siblings after the write. More than 1 means that it was concurrent with others.
-	// The tombstone of a delete counts, so two concurrent deletes report 2 although a get finds
-	// nothing. A tombstone that has replaced an expired value does not count.
+	//
+	// An eventually consistent write reports at least 1. It counts the tombstone of a delete, but
+	// not a tombstone that has replaced an expired value. The second of two concurrent deletes can
+	// therefore report 2, although a get finds nothing. A linearizable write counts no tombstones,
+	// so a linearizable delete reports 0. In a last-write-wins namespace, the count is at most 1.
 	Siblings uint32 `protobuf:"varint,2,opt,name=siblings,proto3" json:"siblings,omitempty"`
 	// The nodes that counted towards the write quorum. It is empty for a linearizable write.
 	Acknowledged []*Ack `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"`

@@ -79,8 +79,9 @@ type Put struct {
 	// the key to replace this one without reading first.
 	Context []byte
 	// Siblings is the number of siblings after the write, as far as the coordinator knows.
-	// More than 1 means that the write was concurrent with others. The tombstone of a delete
-	// counts, but a tombstone that has replaced an expired value does not.
+	// More than 1 means that the write was concurrent with others. An eventually consistent write
+	// counts the tombstone of a delete, but a linearizable write does not. See the field Siblings
+	// of [api.PutResponse] for the full rule.
 	Siblings int
 	// Acknowledged lists the nodes that counted towards the write quorum. It is empty for a
 	// linearizable write, which takes a majority of the key's replicas.

@@ -34,9 +34,9 @@ func CheckSiblings(r Record, past vclock.Clock) error {
 	return nil
 }
 
-// CountSiblings returns the number of siblings that a write reports. r is the record after the
-// write. Expiry tombstones do not count, because gets hide them beside a live value. The result is
-// at least 1, because such a tombstone may already have replaced the write.
+// CountSiblings returns the number of siblings that an eventually consistent write reports. r is
+// the record after the write. Expiry tombstones do not count, because gets hide them beside a live
+// value. The result is at least 1, because such a tombstone may already have replaced the write.
 func CountSiblings(r Record) int {
 	n := 0
 	for i := range r {

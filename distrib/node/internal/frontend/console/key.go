@@ -63,8 +63,9 @@ type keyReport struct {
 	Token    string    `json:"token"`
 	Now      int64     `json:"now"` // the cluster's time in Unix milliseconds
 	Replicas []keyCopy `json:"replicas"`
-	// Versions is the merge of all copies that were read, without the siblings that a get hides.
-	// Context covers exactly those copies, including the hidden siblings.
+	// Versions is the merge of all copies that were read. It omits expiry tombstones beside a live
+	// value, and the losers of last-write-wins. Context covers exactly those copies, including the
+	// omitted siblings.
 	Versions    []version `json:"versions"`
 	Context     []byte    `json:"context"`
 	HasRegister bool      `json:"has_register"`
@@ -125,7 +126,7 @@ func reportOf(key []byte, ns *core.Namespace, answers []answer[storedCopy], f *f
 		merged = core.Latest(merged)
 	}
 	// A get hides expiry tombstones beside a live value, so they are not a conflict. The page
-	// cannot use the record that AsOf returns, because AsOf turns expired values into deletes.
+	// cannot use the record that AsOf returns, because AsOf turns expired values into tombstones.
 	if _, live := core.AsOf(merged, f.now); live > 0 {
 		merged = slices.DeleteFunc(slices.Clone(merged), func(s distrib.Sibling) bool { return core.IsExpiryTombstone(&s.Value) })
 	}
