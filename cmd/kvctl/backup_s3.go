@@ -113,19 +113,20 @@ func (s *s3Store) Get(ctx context.Context, name string) (data []byte, err error)
 }
 
 // List implements backup.Store.
-func (s *s3Store) List(ctx context.Context, dir string) (names []string, err error) {
-	err = s.do(ctx, "list", dir, func(ctx context.Context, key string) error {
+func (s *s3Store) List(ctx context.Context, dir string) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	err := s.do(ctx, "list", dir, func(ctx context.Context, key string) error {
 		for object := range s.client.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: key + "/"}) {
 			if object.Err != nil {
 				return object.Err
 			}
 			if !strings.HasSuffix(object.Key, "/") { // some tools create objects for directories
-				names = append(names, path.Base(object.Key))
+				sizes[path.Base(object.Key)] = object.Size
 			}
 		}
 		return ctx.Err() // the iterator ends silently if it is cancelled
 	})
-	return names, err
+	return sizes, err
 }
 
 // Delete implements backup.Store.

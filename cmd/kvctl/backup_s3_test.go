@@ -70,9 +70,10 @@ func TestS3(t *testing.T) {
 	for i := range objects {
 		require.NoError(t, store.Put(ctx, fmt.Sprint("d/", i), []byte("second")))
 	}
-	names, err := store.List(ctx, "d")
+	sizes, err := store.List(ctx, "d")
 	require.NoError(t, err)
-	require.Len(t, names, objects)
+	require.Len(t, sizes, objects)
+	require.EqualValues(t, len("second"), sizes["0"])
 	data, err := store.Get(ctx, "d/0")
 	require.NoError(t, err)
 	require.Equal(t, "second", string(data))

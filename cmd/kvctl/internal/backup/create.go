@@ -258,29 +258,27 @@ func (b *creation) copyCluster(ctx context.Context) error {
 	return nil
 }
 
-// listReusable returns the file names of the chunks that exist and are not marked as damaged.
-func listReusable(ctx context.Context, store Store) (map[string]bool, error) {
-	reusable := map[string]bool{}
-	for _, dir := range []string{chunkDir, damagedDir} {
-		files, err := store.List(ctx, dir)
-		if err != nil {
-			return nil, err
-		}
-		for _, file := range files {
-			reusable[file] = dir == chunkDir
-		}
+// listReusable returns the sizes of the chunks that are not marked as damaged, by file name.
+func listReusable(ctx context.Context, store Store) (map[string]int64, error) {
+	sizes, err := store.List(ctx, chunkDir)
+	if err != nil {
+		return nil, err
 	}
-	return reusable, nil
+	marks, err := store.List(ctx, damagedDir)
+	for file := range marks {
+		delete(sizes, file)
+	}
+	return sizes, err
 }
 
 // updateShard is like copyShard, but first checks that it can build on the chunks of base.
-func (b *creation) updateShard(ctx context.Context, i int, base [][]chunk, reusable map[string]bool) error {
+func (b *creation) updateShard(ctx context.Context, i int, base [][]chunk, reusable map[string]int64) error {
 	for _, c := range slices.Concat(base...) {
 		if !c.hasIndex() {
 			return b.copyShard(ctx, i, nil)
 		}
-		if !reusable[c.file()] {
-			return fmt.Errorf("%w: %s is missing or has failed a verification", ErrDamaged, c.name())
+		if reusable[c.file()] != c.StoredBytes {
+			return fmt.Errorf("%w: %s is missing, has the wrong size or has failed a verification", ErrDamaged, c.name())
 		}
 	}
 	return b.copyShard(ctx, i, base)

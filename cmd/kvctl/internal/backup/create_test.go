@@ -75,12 +75,15 @@ func TestCreateExportsFullyInDoubt(t *testing.T) {
 	c.fill("", "k")
 	for name, spoil := range map[string]func(memStore, *manifest, *chunk){
 		"missing chunk": func(s memStore, _ *manifest, c *chunk) { delete(s, c.name()) },
+		"empty chunk":   func(s memStore, _ *manifest, c *chunk) { s[c.name()] = nil },
+		"short chunk":   func(s memStore, _ *manifest, c *chunk) { s[c.name()] = s[c.name()][:c.StoredBytes-1] },
+		"long chunk":    func(s memStore, _ *manifest, c *chunk) { s[c.name()] = append(s[c.name()], 0) },
 		"missing index": func(s memStore, _ *manifest, c *chunk) { delete(s, c.index().name()) },
 		"damaged index": func(s memStore, _ *manifest, c *chunk) { s[c.index().name()] = nil },
 		"release 0.2.0": func(_ memStore, _ *manifest, c *chunk) { c.Index = object{} },
 		"format 2":      func(_ memStore, m *manifest, _ *chunk) { m.Format = 2 },
 		"damaged chunk": func(s memStore, _ *manifest, c *chunk) {
-			s[c.name()] = nil
+			s[c.name()] = make([]byte, c.StoredBytes)
 			_, err := Prune(ctx, s.locked(), 1, noRetries)
 			require.ErrorIs(t, err, ErrDamaged, "no backup is intact")
 		},

@@ -52,9 +52,10 @@
 // state for this, so any of its manifests in any store can serve as the base, also after a rebuild
 // or a topology change. That is also how Create resumes: it builds on the partial manifest.
 //
-// Create exports a shard fully if a chunk of the base is missing, is marked as damaged or lacks an
-// intact index. It reads chunks only to merge layers, which keeps a shard within maxLayers and
-// maxSpaceFactor. A restore needs no index, so release 0.2.0 can restore these backups.
+// Create exports a shard fully if a chunk of the base is missing, has the wrong size, is marked as
+// damaged or lacks an intact index. It reads chunks only to merge layers, which keeps a shard
+// within maxLayers and maxSpaceFactor. A restore needs no index, so release 0.2.0 can restore these
+// backups.
 package backup
 
 import (

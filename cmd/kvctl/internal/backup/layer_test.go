@@ -37,13 +37,14 @@ func (m memStore) Get(_ context.Context, name string) ([]byte, error) {
 	return nil, fs.ErrNotExist
 }
 
-func (m memStore) List(_ context.Context, dir string) (names []string, err error) {
-	for name := range m {
+func (m memStore) List(_ context.Context, dir string) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	for name, data := range m {
 		if strings.HasPrefix(name, dir+"/") {
-			names = append(names, path.Base(name))
+			sizes[path.Base(name)] = int64(len(data))
 		}
 	}
-	return names, nil
+	return sizes, nil
 }
 
 func (m memStore) Delete(_ context.Context, name string) error {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -173,8 +174,8 @@ func (r manifestRef) load(ctx context.Context, store Store) (*manifest, error) {
 
 // listManifests returns the manifests in store, oldest first, with one entry for each ID.
 func listManifests(ctx context.Context, store Store) (refs []manifestRef, err error) {
-	names, err := store.List(ctx, manifestDir)
-	slices.Sort(names) // a complete manifest precedes the partial one that it replaced
+	files, err := store.List(ctx, manifestDir)
+	names := slices.Sorted(maps.Keys(files)) // a complete manifest precedes the partial one that it replaced
 	for _, name := range names {
 		id, complete := strings.CutSuffix(name, completeSuffix)
 		if !complete {

@@ -30,7 +30,7 @@ func (m marker) check(ctx context.Context, store Store) error {
 // listMarkers returns the markers in store, sorted.
 func listMarkers(ctx context.Context, store Store) (markers []marker, err error) {
 	names, err := store.List(ctx, markerDir)
-	for _, name := range names {
+	for name := range names {
 		if !strings.HasPrefix(name, ".") {
 			markers = append(markers, marker(name))
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -165,7 +166,7 @@ func (p *pruner) deleteChunks(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		for _, file := range files {
+		for _, file := range slices.Sorted(maps.Keys(files)) {
 			names = append(names, dir+"/"+file)
 		}
 	}

@@ -45,12 +45,12 @@ func (h *hookedStore) Get(ctx context.Context, name string) (data []byte, err er
 	return data, err
 }
 
-func (h *hookedStore) List(ctx context.Context, dir string) (names []string, err error) {
+func (h *hookedStore) List(ctx context.Context, dir string) (sizes map[string]int64, err error) {
 	err = h.do(dir, func() (err error) {
-		names, err = h.memStore.List(ctx, dir)
+		sizes, err = h.memStore.List(ctx, dir)
 		return err
 	})
-	return names, err
+	return sizes, err
 }
 
 func (h *hookedStore) Delete(ctx context.Context, name string) error {

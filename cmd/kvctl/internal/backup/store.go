@@ -17,8 +17,8 @@ type Store interface {
 	Put(ctx context.Context, name string, data []byte) error
 	// Get returns an object. The error matches fs.ErrNotExist if there is none.
 	Get(ctx context.Context, name string) ([]byte, error)
-	// List returns the file names of the objects in a directory, in any order.
-	List(ctx context.Context, dir string) ([]string, error)
+	// List returns the sizes of the objects in a directory, by file name. An unknown size is -1.
+	List(ctx context.Context, dir string) (map[string]int64, error)
 	// Delete durably removes an object if it exists.
 	Delete(ctx context.Context, name string) error
 	// String returns the store's location, for messages.
@@ -77,15 +77,19 @@ func makeDir(dir string) error {
 func (d Dir) Get(_ context.Context, name string) ([]byte, error) { return os.ReadFile(d.path(name)) }
 
 // List implements Store.
-func (d Dir) List(_ context.Context, dir string) (names []string, err error) {
+func (d Dir) List(_ context.Context, dir string) (map[string]int64, error) {
 	entries, err := os.ReadDir(d.path(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+	sizes := map[string]int64{}
 	for _, e := range entries {
-		names = append(names, e.Name())
+		sizes[e.Name()] = -1
+		if info, err := os.Stat(d.path(dir + "/" + e.Name())); err == nil {
+			sizes[e.Name()] = info.Size()
+		}
 	}
-	return names, err
+	return sizes, err
 }
 
 // Delete implements Store.

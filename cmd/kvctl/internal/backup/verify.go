@@ -144,7 +144,7 @@ func (v *verifier) unmarkIntact(ctx context.Context, marks map[string]bool, warn
 func listDamageMarks(ctx context.Context, store Store) (map[string]bool, error) {
 	files, err := store.List(ctx, damagedDir)
 	marks := map[string]bool{}
-	for _, file := range files {
+	for file := range files {
 		marks[damagedDir+"/"+file] = true
 	}
 	return marks, err
