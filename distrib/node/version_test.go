@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -43,10 +44,13 @@ func TestVersions(t *testing.T) {
 
 	dir := filepath.Join(c.dir, "n1")
 	versionFile, cacheFile := filepath.Join(dir, "VERSION"), filepath.Join(dir, "topology")
+	written := func(v uint32) string { return fmt.Sprint(v) + strings.Repeat("\n", int(v)) }
 	laterCache := fmt.Sprintf(`{"Topology":{"Version":%d,"Members":"in another form"}}`, later.Min)
 	for _, test := range []struct{ file, content, want string }{
-		{versionFile, fmt.Sprintln(later.Min), "run a later release"},
-		{versionFile, fmt.Sprintln(own.Min - 1), ""}, // the cached topology shows that this is outdated
+		{versionFile, written(later.Min), "run a later release"},
+		{versionFile, fmt.Sprint(later.Min) + written(own.Max)[2:], ""}, // damaged
+		{versionFile, "54\n", ""},                                       // damaged, and from release 0.3.0
+		{versionFile, fmt.Sprintln(own.Min - 1), ""},                    // the cached topology shows that this is outdated
 		{versionFile, "garbage", ""},
 		{cacheFile, fmt.Sprintf("%08x\n%s", crc32.Checksum([]byte(laterCache), crc32.MakeTable(crc32.Castagnoli)), laterCache), "run a later release"},
 	} {
@@ -69,7 +73,7 @@ func TestVersions(t *testing.T) {
 	n = c.start("n1")
 	b, err := os.ReadFile(versionFile)
 	require.NoError(t, err)
-	require.Equal(t, fmt.Sprintln(own.Max), string(b))
+	require.Equal(t, written(own.Max), string(b))
 
 	// Later nodes finalize an upgrade while this one is cut off.
 	c.eventually("etcd has the later version", func() bool { // the node may start before etcd is ready

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -17,46 +18,69 @@ import (
 // VersionFile is the file DIR/VERSION. It holds, as a decimal number, the latest version whose
 // formats may occur anywhere in a node's directory: in records, registers, hints, the etcd member
 // or the cached topology.
+//
+// The number is followed by that many newlines, which reveal any flipped bit. Release 0.3.0 accepts
+// only white space there, so a checksum is not possible. That release writes a single newline.
 type VersionFile struct {
 	path string
 
-	mu     sync.Mutex // guards stored and the file
-	stored uint32     // 0 if the file has yet to be written
+	mu      sync.Mutex // guards the fields below and the file
+	version uint32     // in the file or in the cached topology; 0 in a new directory
+	current bool       // the file is formatVersionFile(version)
+}
+
+func formatVersionFile(v uint32) string { return fmt.Sprint(v) + strings.Repeat("\n", int(v)) }
+
+// parseVersionFile returns 0 if text is damaged. It also accepts a plain number, as release 0.3.0
+// or an operator writes it, unless that is too high for this release. Later releases write none.
+func parseVersionFile(text string) (v uint32, checked bool) {
+	number, rest, _ := strings.Cut(text, "\n")
+	n, err := strconv.ParseUint(strings.TrimSpace(number), 10, 16)
+	switch v = uint32(n); {
+	case err != nil:
+		return 0, false
+	case text == formatVersionFile(v):
+		return v, true
+	case rest == "" && v <= version.Supported().Max:
+		return v, false
+	}
+	return 0, false
 }
 
 // CheckDirectory returns an error that matches version.ErrIncompatible if this release cannot use
 // the node directory dir, whose topology is cached at cachePath. It modifies nothing. The cached
 // topology has a version too, which is used if the file is missing or damaged.
 func CheckDirectory(dir, cachePath string) (*VersionFile, error) {
-	f, cached := &VersionFile{path: filepath.Join(dir, "VERSION")}, cachedVersion(cachePath)
-	b, err := os.ReadFile(f.path)
-	if err == nil {
-		var n uint64
-		if n, err = strconv.ParseUint(strings.TrimSpace(string(b)), 10, 32); err == nil {
-			f.stored = uint32(n)
-		} else if cached == 0 {
-			return nil, fmt.Errorf("%s is damaged: write the cluster version from kvctl cluster status into it", f.path)
-		}
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	path := filepath.Join(dir, "VERSION")
+	b, err := os.ReadFile(path)
+	missing := errors.Is(err, fs.ErrNotExist)
+	if err != nil && !missing && !errors.Is(err, syscall.EIO) {
 		return nil, err
 	}
-	if v := max(f.stored, cached); v != 0 {
+	stored, checked := parseVersionFile(string(b))
+	v := max(stored, cachedVersion(cachePath))
+	f := &VersionFile{path: path, version: v, current: checked && stored == v}
+	switch {
+	case v != 0:
 		return f, version.Supported().Check("directory "+dir, v)
+	case !missing:
+		return nil, fmt.Errorf("%s is damaged: write the cluster version from kvctl cluster status into it", path)
 	}
 	return f, nil
 }
 
-// Raise durably records version v, unless the file already has it or a later one. Call it before
-// storing anything in the formats of v.
+// Raise durably records version v, unless the directory already has a later one. Call it before
+// storing anything in the formats of v. It also replaces a damaged file.
 func (f *VersionFile) Raise(v uint32) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if v <= f.stored {
+	if v <= f.version && f.current {
 		return nil
 	}
-	if err := vfs.WriteFileAtomic(f.path, fmt.Appendf(nil, "%d\n", v)); err != nil {
+	err := vfs.WriteFileAtomic(f.path, []byte(formatVersionFile(max(v, f.version))))
+	if err != nil && v > f.version { // otherwise v is recorded, and a full disk must not stop the node
 		return fmt.Errorf("record version %d of the directory: %w", v, err)
 	}
-	f.stored = v
+	f.version, f.current = max(v, f.version), err == nil
 	return nil
 }
