@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -217,7 +218,8 @@ func (n *Node) guardHTTP(monitoring, web http.Handler) http.Handler {
 	})
 }
 
-// guardMetrics returns the handler of the metrics port, whose callers are all anonymous.
+// guardMetrics returns the handler of the metrics port, whose callers are all anonymous. It serves
+// under any host name, because service discovery chooses the names that Prometheus uses.
 func (n *Node) guardMetrics(monitoring http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -253,6 +255,8 @@ func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
 		if err == nil {
 			_ = admission.Authenticated(admission.RemoteAddr(r)) // monitoring is served beyond the limit
 		}
+		// A monitoring system may link to the metrics, but no other site may start a profile.
+		err = cmp.Or(err, n.checkSite(r, strings.HasPrefix(r.URL.Path, "/debug/")))
 		if slices.Contains(probePaths, r.URL.Path) {
 			if err != nil {
 				n.serveAnonymousProbe(w, r, next)

@@ -63,7 +63,7 @@ var settings = []setting{
 		func(c *Config) *string { return &c.Advertise }, optional(checkDialAddr)),
 	addressSetting("http", "", "address for the HTTP API, the web console, health checks, metrics and profiles; port 0 picks a free port (default: disabled)",
 		func(c *Config) *string { return &c.HTTP }, optional(checkListenAddr)),
-	listSetting("http-hosts", "further host names under which a node without TLS serves the HTTP API and the console; "+
+	listSetting("http-hosts", "further host names under which a node without TLS serves its http port; "+
 		"IP addresses, localhost and the hosts of http, listen and advertise always work",
 		func(c *Config) *[]string { return &c.HTTPHosts }, checkHostName),
 	addressSetting("metrics", "", "address for only metrics and health checks, without TLS or credentials; port 0 picks a free port (default: disabled)",

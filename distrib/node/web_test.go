@@ -55,7 +55,12 @@ func TestWebGuardRefusesOtherSites(t *testing.T) {
 		{"GET", "http://evil.example/", "", 403},
 		{"GET", "http://127.0.0.1.evil.example/console/app.js", "", 403},
 		{"GET", "http://evil.example/v1/kv/k", "Sec-Fetch-Site: same-origin", 403},
-		{"GET", "http://evil.example/metrics", "", 200},
+		{"GET", "http://evil.example/metrics", "", 403},
+		{"GET", "http://evil.example/debug/pprof/heap", "Sec-Fetch-Site: same-origin", 403},
+		{"GET", "http://evil.example/any/other/path", "", 403},
+		{"GET", "http://db1/metrics", "Sec-Fetch-Site: cross-site", 200},
+		{"GET", "http://db1/debug/pprof/heap", "", 200},
+		{"GET", "http://db1/debug/pprof/profile", "Sec-Fetch-Site: cross-site", 403},
 		{"GET", "http://evil.example/readyz", "", 200},
 		{"GET", "http://localhost/", "Sec-Fetch-Site: cross-site", 200},
 		{"GET", "http://localhost/v1/kv/k", "Sec-Fetch-Site: none", 200},
@@ -70,6 +75,11 @@ func TestWebGuardRefusesOtherSites(t *testing.T) {
 		require.Equal(t, c.want, guarded(n, c.method, c.url, c.header).Code, "%+v", c)
 	}
 	require.Contains(t, guarded(n, "GET", "http://evil.example/").Body.String(), "http-hosts")
+	require.NotEmpty(t, guarded(n, "GET", "http://db1/readyz").Body.String())
+	require.Empty(t, guarded(n, "GET", "http://evil.example/readyz").Body.String(), "a problem may quote a key")
+	scrape := httptest.NewRecorder()
+	n.guardMetrics(echoCaller).ServeHTTP(scrape, httptest.NewRequest("GET", "http://any.example/metrics", nil))
+	require.Equal(t, 200, scrape.Code)
 
 	page, data := guarded(n, "GET", "http://localhost/").Header(), guarded(n, "GET", "http://localhost/v1/kv/k").Header()
 	require.Contains(t, page.Get("Content-Security-Policy"), "script-src 'self';")
