@@ -47,11 +47,18 @@ func (a *auditEntry) begin(request string) {
 	a.log("administrative action requested", "request", request)
 }
 
+// beginWith logs a request, unless the entry has one.
+func (a *auditEntry) beginWith(request proto.Message) {
+	if !a.begun {
+		text, _ := protojson.Marshal(request) // a decoded message is valid, and so are the node's own
+		a.begin(string(text))
+	}
+}
+
 // received logs the first request of a call, unless receiving it has failed. It returns err.
 func (a *auditEntry) received(request any, err error) error {
-	if m, ok := request.(proto.Message); ok && err == nil && !a.begun {
-		text, _ := protojson.Marshal(m) // a message that was just decoded is valid
-		a.begin(string(text))
+	if m, ok := request.(proto.Message); ok && err == nil {
+		a.beginWith(m)
 	}
 	return err
 }

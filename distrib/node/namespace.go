@@ -2,18 +2,37 @@ package node
 
 import (
 	"context"
+	"net"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 )
 
 // CreateNamespace implements api.ClusterServer.
 func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
+	return s.createNamespace(ctx, r, func() {})
+}
+
+// createRedisNamespace implements resp.Options.CreateNamespace. The client need not be an
+// administrator, so only a call that gets as far as changing the topology is audited. Refused calls
+// could flood the log.
+func (n *Node) createRedisNamespace(ctx context.Context, r *api.Namespace, caller *certs.Identity, from net.Addr) error {
+	audit := n.newAuditEntry(api.Cluster_CreateNamespace_FullMethodName, caller, from.String())
+	_, err := n.createNamespace(ctx, r, func() { audit.beginWith(r) })
+	if audit.begun {
+		audit.finish(err)
+	}
+	return err
+}
+
+// createNamespace calls beforeChange before each attempt to change the topology.
+func (n *Node) createNamespace(ctx context.Context, r *api.Namespace, beforeChange func()) (*api.Namespace, error) {
 	ns, err := distrib.NewNamespace(r.Name, r.Resolver, distrib.Promote(r.Promote))
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -21,11 +40,12 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 	ns.Ordered = r.Ordered
 	var created core.Namespace
 	var refused error
-	err = s.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+	err = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 		var exists bool
 		if created, exists, refused = t.NewNamespace(ns); exists || refused != nil {
 			return nil
 		}
+		beforeChange()
 		next := *t
 		next.Epoch++
 		next.Namespaces = t.Namespaces.With(created)
@@ -37,7 +57,7 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 	case refused != nil:
 		return nil, status.Error(codes.FailedPrecondition, refused.Error())
 	}
-	s.awaitPropagation(ctx, s.view())
+	n.awaitPropagation(ctx, n.view())
 	return namespaceToAPI(created), nil
 }
 

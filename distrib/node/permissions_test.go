@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -202,6 +203,22 @@ func TestRoles(t *testing.T) {
 		require.Equal(t, want, code, path)
 		require.Equal(t, want == 200, body == "", path)
 	}
+}
+
+func TestRedisNamespacesAreAudited(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, func(o *Config) { o.RESP = "127.0.0.1:0" })
+	reader := c.issue("reports", certs.Access{Role: certs.ReadOnly})
+	config := reader.ClientTLS()
+	config.ServerName = c.host
+	client := redis.NewClient(&redis.Options{Addr: c.nodes["n1"].RESPAddr(), DB: 7, TLSConfig: config, ReadTimeout: -1})
+	defer client.Close()
+	for range 2 {
+		require.Equal(t, redis.Nil, client.Get(t.Context(), "k").Err())
+	}
+	require.Regexp(t, `action requested" audit=/cambium.v1.Cluster/CreateNamespace caller="client reports \(read-only\)" from=127\S+ serial=`+
+		reader.Identity().Serial+` request=.*redis-db7.*\n(.*\n)*.*action succeeded" audit=`, c.log.String())
+	require.Equal(t, 2, strings.Count(c.log.String(), "audit="))
 }
 
 // keyQuotingStore reports a failed write whose error quotes a key.

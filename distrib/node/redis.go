@@ -59,7 +59,7 @@ func (n *Node) respOptions() resp.Options {
 	return resp.Options{
 		Service: n.server.Service, AdmitCommand: n.server.Service.AdmitCommand, Memory: n.memory, Security: c.security, Logger: c.Logger,
 		ScriptWorker: c.ScriptWorker, ScriptMemory: c.memoryPlan.script, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
-		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
+		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: n.createRedisNamespace,
 		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,
 		AllowsCollections: func() bool { return n.view().Topology.ClusterVersion() >= version.V14 },
 		Namespaces:        func() core.Namespaces { return n.view().Topology.Namespaces },

@@ -59,7 +59,7 @@ func (c *conn) openDatabase() error {
 	if err := c.checkRead(); err != nil {
 		return err
 	}
-	return c.server.ensureNamespace(c.namespace(), false)
+	return c.ensureNamespace(c.namespace(), false)
 }
 
 func (s *Server) hasNamespace(name string) bool {
@@ -68,14 +68,15 @@ func (s *Server) hasNamespace(name string) bool {
 }
 
 // ensureNamespace creates a namespace, unless it exists with any settings.
-func (s *Server) ensureNamespace(name string, ordered bool) error {
+func (c *conn) ensureNamespace(name string, ordered bool) error {
+	s := c.server
 	if s.hasNamespace(name) {
 		return nil
 	}
 	_, err, _ := s.creating.Do(name, func() (any, error) {
 		ctx, cancel := context.WithTimeout(s.closing, commandTimeout)
 		defer cancel()
-		return s.opts.CreateNamespace(ctx, &api.Namespace{Name: name, Ordered: ordered})
+		return nil, s.opts.CreateNamespace(ctx, &api.Namespace{Name: name, Ordered: ordered}, c.caller, c.net.RemoteAddr())
 	})
 	if err != nil && !s.hasNamespace(name) {
 		return command.Errorf("TRYAGAIN create namespace %s: %s", name, status.Convert(err).Message())

@@ -97,7 +97,7 @@ func (c *conn) scriptLoad(args [][]byte) (command.Reply, error) {
 		return command.Null, err
 	}
 	// The script stays in the cache after an error, so that EVALSHA works at least on this node.
-	if err := c.server.storeScript(sha, args[0], c.checkWrite() == nil); err != nil {
+	if err := c.storeScript(sha, args[0]); err != nil {
 		return command.Null, err
 	}
 	return command.Text(sha), nil

@@ -92,14 +92,15 @@ func (s *Server) storedScript(sha string) (source []byte, ok bool) {
 
 // storeScript makes a script available to all nodes. Read-only clients must not fill the disks, so
 // the node stores at most about scriptCacheBytes for all of them until it restarts.
-func (s *Server) storeScript(sha string, source []byte, mayWrite bool) error {
+func (c *conn) storeScript(sha string, source []byte) error {
+	s, mayWrite := c.server, c.checkWrite() == nil
 	if _, ok := s.storedScript(sha); ok {
 		return nil
 	}
 	if !mayWrite && s.readerScriptBytes.Load() > scriptCacheBytes {
 		return command.Errorf("ERR read-only clients have loaded over %d bytes of scripts; use EVAL", scriptCacheBytes)
 	}
-	if err := s.ensureNamespace(scriptNamespace, true); err != nil {
+	if err := c.ensureNamespace(scriptNamespace, true); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(s.closing, commandTimeout)

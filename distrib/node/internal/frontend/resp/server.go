@@ -54,8 +54,9 @@ type Options struct {
 	Namespaces func() core.Namespaces
 	// AllowsCollections, if not nil, reports whether the cluster version allows collections.
 	AllowsCollections func() bool
-	// CreateNamespace creates the namespace of a database or of the scripts.
-	CreateNamespace func(context.Context, *api.Namespace) (*api.Namespace, error)
+	// CreateNamespace creates the namespace of a database or of the scripts, which a client has
+	// used. It records the client in the audit log.
+	CreateNamespace func(ctx context.Context, ns *api.Namespace, caller *certs.Identity, from net.Addr) error
 	// Cluster connects a flush to all nodes.
 	Cluster Cluster
 	// Flushes, if not nil, is the table to which this node applies the announcements of flushes.
