@@ -169,12 +169,7 @@ func PickBlobGC(v *manifest.Version, reclaimed Reclaimed, busy *Reservations, o 
 		}
 		return nil
 	}
-	for level := bottom; level > 0; level-- {
-		if plan := planRelocation(v, busy, level, relocate, referrers, o); plan != nil {
-			return plan
-		}
-	}
-	return nil
+	return planRelocation(v, busy, relocate, referrers, maxInputFiles*o.TargetFileBytes)
 }
 
 // planL0Merge returns a plan that compacts the oldest L0 table together with the tables that
@@ -267,10 +262,33 @@ func excessSparseFiles(files []*manifest.Blob, all int) (sparse []*manifest.Blob
 	return sparse
 }
 
-// planRelocation returns a plan that rewrites the first unreserved sequence of adjacent tables in
-// level that are in referrers, or nil if there is none. The plan relocates the values of the blob
-// files in relocate.
-func planRelocation(v *manifest.Version, busy *Reservations, level int, relocate, referrers map[uint64]bool, o Options) *Plan {
+// firstBlobs returns the first of files, and the following ones while their live values fit in
+// limit bytes.
+func firstBlobs(files []*manifest.Blob, limit int64) map[uint64]bool {
+	nums := make(map[uint64]bool)
+	for i, b := range files {
+		limit -= int64(b.Bytes - b.GarbageBytes)
+		if i > 0 && limit < 0 {
+			break
+		}
+		nums[b.Num] = true
+	}
+	return nums
+}
+
+// planRelocation returns a plan that rewrites up to maxBytes of adjacent, unreserved tables that
+// are in referrers, or nil if there are none. The plan relocates the values of the blob files in
+// relocate.
+func planRelocation(v *manifest.Version, busy *Reservations, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
+	for level := bottom; level > 0; level-- {
+		if plan := planRelocationIn(v, busy, level, relocate, referrers, maxBytes); plan != nil {
+			return plan
+		}
+	}
+	return nil
+}
+
+func planRelocationIn(v *manifest.Version, busy *Reservations, level int, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
 	tables := v.Levels[level]
 	for i := 0; i < len(tables); i++ {
 		if !referrers[tables[i].Num] || busy.isReserved(level, tables[i]) {
@@ -284,7 +302,7 @@ func planRelocation(v *manifest.Version, busy *Reservations, level int, relocate
 					moved += r.Bytes
 				}
 			}
-			if j > i && (size > maxInputFiles*o.TargetFileBytes || moved > maxRelocateBytes) {
+			if j > i && (size > maxBytes || moved > maxRelocateBytes) {
 				break
 			}
 			j++

@@ -174,6 +174,8 @@ type Plan struct {
 	// if newer range tombstones hide it from every reader, and otherwise returns a nil Result.
 	DropIfDeleted bool
 
+	clip *clip // if not nil, only these keys of the first input go to Output
+
 	purge bool    // see Purge
 	newer []Input // for a purge, the newer tables that overlap the input
 

@@ -26,6 +26,9 @@ func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombston
 		for _, t := range slices.Backward(input.Tables) {
 			keys := rangeOf(t)
 			switch {
+			case plan.clipOf(input) != nil: // another part of the plan may read t
+				read = append(read, keys)
+				continue
 			case coveredByRangeDels(t, tombstones, env.Snapshots):
 				u.dropped.RangeDeleted += t.Stats.Entries
 			case !env.ReadDeadTables && hasNoLiveEntries(t, env.NowMillis) && !elision.overlaps(keys) && !slices.ContainsFunc(read, keys.overlaps):

@@ -2,6 +2,7 @@ package compaction
 
 import (
 	"fmt"
+	"maps"
 	"sync"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -34,7 +35,7 @@ func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error)
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, list...)
+			all = append(all, plan.clipOf(input).tombstones(list)...)
 		}
 	}
 	in.tombstones = rangedel.NewSet(env.Version.Order, all)
@@ -80,16 +81,24 @@ func (in *inputs) recordExpected(t *manifest.Table, r *sstable.Reader) error {
 	return nil
 }
 
-// verify checks that the number of entries read matches the counts in the tables' properties.
-func (in *inputs) verify(read uint64) error {
+// verifyCount checks that the number of entries that the parts of a plan have read matches the
+// counts in the tables' properties.
+func verifyCount(parts []*inputs, read uint64) error {
 	var expected uint64
-	if b := in.plan.backfill; b != nil {
-		expected = uint64(len(b.entries))
+	tables := make(map[uint64]uint64)
+	for _, in := range parts {
+		if in.unknown {
+			return nil
+		}
+		if b := in.plan.backfill; b != nil {
+			expected += uint64(len(b.entries))
+		}
+		maps.Copy(tables, in.expected)
 	}
-	for _, n := range in.expected {
+	for _, n := range tables {
 		expected += n
 	}
-	if !in.unknown && read != expected {
+	if read != expected {
 		return fmt.Errorf("read %d entries, but the properties of the input tables declare %d", read, expected)
 	}
 	return nil
@@ -113,10 +122,10 @@ type inputReader struct {
 func (r *inputReader) open() (iterator.Iterator, error) {
 	var its []iterator.Iterator
 	for _, input := range r.in.plan.Inputs {
-		tables := r.tables(input)
+		tables, clip := r.tables(input), r.in.plan.clipOf(input)
 		if input.Level > 0 {
 			if len(tables) > 0 {
-				its = append(its, r.openLevel(tables, input.Level == r.in.plan.Output))
+				its = append(its, clip.iterator(r.openLevel(tables, input.Level == r.in.plan.Output)))
 			}
 			continue
 		}
@@ -129,7 +138,7 @@ func (r *inputReader) open() (iterator.Iterator, error) {
 				return nil, err
 			}
 			r.releases = append(r.releases, release)
-			its = append(its, it)
+			its = append(its, clip.iterator(it))
 		}
 	}
 	for _, m := range r.memtables {

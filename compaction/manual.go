@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -10,8 +11,10 @@ import (
 // little disk space, and other compactions can run between two slices.
 //
 //	m := compaction.NewManual(current, lo, hi, options)
-//	for plan := m.Next(current, damage, room); plan != nil; plan = m.Next(current, damage, room) {
-//		// Run the plan and install its edit.
+//	for {
+//		m.Probe(env)
+//		plan := m.Next(current, damage, room)
+//		// Stop if plan is nil. Otherwise run it and install its edit.
 //		m.Advance(result.Tables)
 //	}
 //
@@ -22,12 +25,20 @@ import (
 //  2. The tables of a deeper level merge into the next non-empty level, in key order. A table that
 //     overlaps too much there is split first.
 //  3. The tables of the last level are rewritten, except for those that earlier slices wrote.
+//  4. If the range has no bounds, the live values are copied out of the blob files with garbage.
+//
+// Keys outside the range stay in their level if they would draw other tables into the compaction
+// (see clip).
 //
 // The sweep skips the tables that are stuck (see Damage), and starts over when a damaged table has
 // left the tree. A Manual is not safe for concurrent use.
 type Manual struct {
 	o         Options
 	keys      keyRange
+	bounds    *clip           // contains keys
+	whole     bool            // the range has no bounds
+	outside   map[uint64]bool // for each probed table, whether it has no entry within bounds
+	lastBlob  uint64          // step 4 ignores newer blob files; 0 before that step
 	lastSeq   uint64          // newest sequence number in L0 at the start
 	treeBytes int64           // size of the tables at the start
 	damaged   int             // number of damaged tables at the last call of Next
@@ -62,7 +73,9 @@ const (
 
 // NewManual starts a compaction of the user keys [lo, hi] of v. A nil bound means unbounded.
 func NewManual(v *manifest.Version, lo, hi []byte, o Options) *Manual {
-	m := &Manual{o: o.withDefaults(), keys: userRange(v.Order, lo, hi), finished: make(map[uint64]bool)}
+	m := &Manual{o: o.withDefaults(), keys: userRange(v.Order, lo, hi), finished: make(map[uint64]bool), outside: make(map[uint64]bool)}
+	m.whole = lo == nil && hi == nil
+	m.bounds = &clip{order: v.Order, lo: lo, hi: keyAfter(v, hi)}
 	if tables := slices.Concat(v.Levels[:]...); len(tables) > 0 {
 		m.treeBytes = totalBytes(tables)
 		if last := rangeOfAll(tables).hi; !m.keys.endsBefore(last) {
@@ -73,6 +86,50 @@ func NewManual(v *manifest.Version, lo, hi []byte, o Options) *Manual {
 		m.lastSeq = max(m.lastSeq, t.LargestSeq)
 	}
 	return m
+}
+
+// keyAfter returns a key close after user, or nil if user is nil or no such key is known.
+func keyAfter(v *manifest.Version, user []byte) []byte {
+	if user == nil {
+		return nil
+	}
+	after := v.Order.Successor(user)
+	for _, t := range slices.Concat(v.Levels[:]...) { // only bytewise keys have a successor
+		if start := t.Smallest.User; v.Order.Compare(start, user) > 0 && (after == nil || v.Order.Compare(start, after) < 0) {
+			after = append([]byte{}, start...)
+		}
+	}
+	return after
+}
+
+// Probe reads the tables that span a bound of the range, so that Next can skip those without an
+// entry in it. It leaves errors to the compaction that reads the table.
+func (m *Manual) Probe(env *Env) {
+	for _, t := range slices.Concat(env.Version.Levels[:bottom]...) {
+		if _, probed := m.outside[t.Num]; !probed && m.bounds.cuts(rangeOf(t)) && !env.Damage.has(t) {
+			holds, err := m.bounds.holds(env, t)
+			m.outside[t.Num] = !holds && err == nil
+		}
+	}
+}
+
+// isOutside reports whether t is known to have no entry in the range.
+func (m *Manual) isOutside(t *manifest.Table) bool {
+	return m.outside[t.Num] || !rangeOf(t).overlaps(m.bounds.keys())
+}
+
+// clipFor returns the clip for a plan that starts from in, or nil if whole tables can move down.
+func (m *Manual) clipFor(v *manifest.Version, in Input) *clip {
+	keys := rangeOfAll(in.Tables)
+	if in.Level == bottom || !m.bounds.cuts(keys) {
+		return nil
+	}
+	for level := in.Level; level <= bottom; level++ {
+		if slices.ContainsFunc(overlappingIn(v, level, keys), m.isOutside) {
+			return m.bounds
+		}
+	}
+	return nil
 }
 
 // Next returns the next plan for the current version v, or nil if the compaction is complete. The
@@ -94,7 +151,30 @@ func (m *Manual) Next(v *manifest.Version, d Damage, room int64) *Plan {
 			return m.plan
 		}
 	}
-	return nil
+	m.plan = m.sliceBlobs(v, d, room)
+	return m.plan
+}
+
+// sliceBlobs returns the next plan of step 4, or nil.
+func (m *Manual) sliceBlobs(v *manifest.Version, d Damage, room int64) *Plan {
+	if !m.whole || len(v.Blobs) == 0 {
+		return nil
+	}
+	if m.lastBlob == 0 {
+		m.lastBlob = slices.Max(slices.Collect(maps.Keys(v.Blobs)))
+	}
+	v = d.CollectableBlobs(v)
+	u := newBlobUsage(v, nil)
+	files := slices.DeleteFunc(u.candidates(v), func(b *manifest.Blob) bool { return b.Num > m.lastBlob })
+	// Each set of files may need a rewrite of all tables, so a large tree gets large sets.
+	relocate := firstBlobs(files, min(room/2, max(maxRelocateBytes, minReclaimFactor*m.treeBytes)))
+	referrers := make(map[uint64]bool)
+	for num := range relocate {
+		for _, t := range u.referrersOf(num) {
+			referrers[t.Num] = true
+		}
+	}
+	return planRelocation(v, (*Reservations)(nil).Avoiding(d), relocate, referrers, m.sliceBytes(room/2))
 }
 
 // Advance records that the last plan from Next has been installed, with the given output tables.
@@ -126,22 +206,27 @@ func (m *Manual) nextSweep() sweep {
 
 // sliceL0 returns the next plan for L0, or nil, and the position after it.
 func (m *Manual) sliceL0(v *manifest.Version, d Damage, room int64) (*Plan, sweep) {
-	tables := overlappingL0(v.Levels[0], m.keys)
+	tables := slices.DeleteFunc(slices.Clone(v.Levels[0]), m.isOutside)
 	if !slices.ContainsFunc(tables, func(t *manifest.Table) bool { return t.SmallestSeq <= m.lastSeq }) {
 		return nil, m.nextSweep()
 	}
+	overlapped := overlappingL0(v.Levels[0], rangeOfAll(tables))
+	c := m.clipFor(v, Input{0, overlapped})
+	if c == nil || d.hasAny(tables) {
+		c, tables = nil, overlapped
+	}
 	limit := m.sliceBytes(room)
-	if plan := m.planMerge(v, d, Input{0, tables}, room); plan.Bytes() <= limit && !d.Blocks(plan) {
+	if plan := m.planMerge(v, d, Input{0, tables}, c, room); plan.Bytes() <= limit && !d.Blocks(plan) {
 		return plan, m.nextSweep()
 	}
-	plan := planL0Slice(v, d.oldestL0(tables), room, reasonManual)
+	plan := planL0Slice(v, d.oldestL0(tables), c, room, reasonManual)
 	plan.TrivialMove = len(plan.Inputs) == 1 && d.Blocks(plan) // a damaged table can only move
 	plan.maxOverlap = max(1, limit/2)
 	switch {
 	case d.Blocks(plan):
 		return nil, m.nextSweep()
 	case len(plan.Inputs) > 1 && plan.Bytes() > room && !m.at.detour:
-		return nil, sweep{level: 1, rest: rangeOfAll(tables), detour: true}
+		return nil, sweep{level: 1, rest: c.rangeOf(tables), detour: true}
 	}
 	return plan, sweep{}
 }
@@ -153,18 +238,18 @@ func PickL0Slice(v *manifest.Version, busy *Reservations, room int64, o Options)
 	if len(v.Levels[0]) < o.withDefaults().l0Trigger {
 		return nil
 	}
-	if plan := planL0Slice(v, v.Levels[0], room, reasonL0); busy.canReserve(plan) {
+	if plan := planL0Slice(v, v.Levels[0], nil, room, reasonL0); busy.canReserve(plan) {
 		return plan
 	}
 	return nil
 }
 
 // planL0Slice returns a plan for the oldest L0 tables that fit in half of room, and at least one.
-func planL0Slice(v *manifest.Version, tables []*manifest.Table, room int64, reason string) *Plan {
+func planL0Slice(v *manifest.Version, tables []*manifest.Table, c *clip, room int64, reason string) *Plan {
 	for len(tables) > 1 && totalBytes(tables) > room/2 {
 		tables = tables[1:]
 	}
-	return newPlan(v, Input{0, tables}, max(1, deepestFreeLevel(v, 0, rangeOfAll(tables))), reason)
+	return newClippedPlan(v, Input{0, tables}, c, max(1, deepestFreeLevel(v, 0, c.rangeOf(tables))), reason)
 }
 
 // sliceLevel returns the next plan for a level below L0, or nil, and the position after it.
@@ -173,28 +258,35 @@ func (m *Manual) sliceLevel(v *manifest.Version, d Damage, room int64) (*Plan, s
 	after := m.at
 	level := after.level
 	var run []*manifest.Table
+	var runClip *clip
 	for group := range cleanGroups(overlappingIn(v, level, after.rest)) {
-		longer := append(run, group...)
-		plan := newPlan(v, Input{level, longer}, nextLevelInUse(v, level), reasonManual)
+		longer := Input{level, append(run, group...)}
+		// A detour has to free the level for L0 tables that may lie outside the range.
+		c, outside := (*clip)(nil), false
+		if !after.detour {
+			c = m.clipFor(v, longer)
+			outside = level < bottom && !slices.ContainsFunc(group, func(t *manifest.Table) bool { return !m.isOutside(t) })
+		}
+		plan := newClippedPlan(v, longer, c, nextLevelInUse(v, level), reasonManual)
 		joinsRun := len(run) > 0 && m.undersized(group)
-		skip := d.Blocks(plan) || (m.finished[group[0].Num] && !joinsRun)
+		skip := outside || d.Blocks(plan) || (m.finished[group[0].Num] && !joinsRun)
 		switch {
 		case len(run) > 0 && (skip || plan.Bytes() > limit || len(run) >= maxSliceTables):
 			after.rest.lo = group[0].Smallest.User
 			after.bytes += totalBytes(run)
 			after.splits = 0
-			return m.planMerge(v, d, Input{level, run}, room), after
-		case len(run) == 0 && after.splits < maxSplits+2*m.damaged && m.needsSplit(v, d, plan, limit):
+			return m.planMerge(v, d, Input{level, run}, runClip, room), after
+		case len(run) == 0 && !outside && after.splits < maxSplits+2*m.damaged && m.needsSplit(v, d, plan, limit):
 			after.splits++
 			return &Plan{Inputs: plan.Inputs[:1], Output: level, Reason: reasonManual, grandparents: plan.Inputs[1].Tables, maxOverlap: max(1, limit/2)}, after
 		case !skip:
-			run = longer
+			run, runClip = longer.Tables, c
 		}
 	}
 	if len(run) == 0 {
 		return nil, m.nextSweep()
 	}
-	return m.planMerge(v, d, Input{level, run}, room), m.nextSweep()
+	return m.planMerge(v, d, Input{level, run}, runClip, room), m.nextSweep()
 }
 
 // needsSplit reports whether the first input of plan should be split, either because a part of it
@@ -215,13 +307,13 @@ func (m *Manual) needsSplit(v *manifest.Version, d Damage, plan *Plan, limit int
 // planMerge returns the plan that merges in into the next level in use. In the last level, it adds
 // the whole key range if that fits in a slice, or else the undersized output of the previous slice
 // if that fits in room.
-func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, room int64) *Plan {
-	plan := newPlan(v, in, nextLevelInUse(v, in.Level), reasonManual)
+func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, c *clip, room int64) *Plan {
+	plan := newClippedPlan(v, in, c, nextLevelInUse(v, in.Level), reasonManual)
 	if plan.Output < bottom {
 		return plan
 	}
 	last := v.Levels[bottom]
-	keys := rangeOfAll(in.Tables)
+	keys := c.rangeOf(in.Tables)
 	i, j := overlapping(last, keys.union(m.keys))
 	if len(m.finished) > 0 || d.hasAny(last[i:j]) || totalBytes(in.Tables)+totalBytes(last[i:j]) > m.sliceBytes(room) {
 		i, j = overlapping(last, keys)

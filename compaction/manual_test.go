@@ -21,6 +21,9 @@ func mergeL0(v *manifest.Version) *Plan {
 func (tr *tree) compactRange(lo, hi []byte, d Damage, after func(*Plan)) {
 	m := NewManual(tr.v, lo, hi, tr.options)
 	for range 2000 {
+		env := tr.env()
+		env.Damage = d
+		m.Probe(env)
 		plan := m.Next(tr.v, d, 16*m.o.TargetFileBytes)
 		if plan == nil {
 			return

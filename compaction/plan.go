@@ -7,8 +7,13 @@ import (
 // newPlan builds a plan from its first input by adding the overlapping tables of the output level
 // and the grandparents. The levels in between must have no tables in that key range.
 func newPlan(v *manifest.Version, first Input, output int, reason string) *Plan {
-	plan := &Plan{Inputs: []Input{first}, Output: output, Reason: reason}
-	keys := rangeOfAll(first.Tables)
+	return newClippedPlan(v, first, nil, output, reason)
+}
+
+// newClippedPlan is like newPlan, for the keys of first that c keeps.
+func newClippedPlan(v *manifest.Version, first Input, c *clip, output int, reason string) *Plan {
+	plan := &Plan{Inputs: []Input{first}, Output: output, Reason: reason, clip: c}
+	keys := c.rangeOf(first.Tables)
 	if output > first.Level {
 		if i, j := overlapping(v.Levels[output], keys); i < j {
 			plan.Inputs = append(plan.Inputs, Input{output, v.Levels[output][i:j]})

@@ -156,7 +156,7 @@ func (p *Plan) rangesThrough(level int) []keyRange {
 				out = append(out, rangeOf(t))
 			}
 		case in.Level < level || level == p.Output:
-			keys := rangeOfAll(in.Tables)
+			keys := p.clipOf(in).rangeOf(in.Tables)
 			if len(out) > 0 {
 				keys = keys.union(out[0])
 			}

@@ -38,17 +38,7 @@ func Run(ctx context.Context, env *Env, plan *Plan) (*Result, error) {
 }
 
 func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
-	elision := newTombstoneElision(env.Version, plan)
-	in, err := newInputs(env, plan, elision)
-	if err != nil {
-		return nil, err
-	}
-	spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots, func(start, end []byte) bool { return !elision.mayHaveOlderRange(start, end) })
-	ranges, err := subcompactionRanges(in)
-	if err != nil {
-		return nil, err
-	}
-	merges := make([]*merge, len(ranges))
+	var merges []*merge
 	defer func() {
 		if err != nil {
 			for _, m := range merges {
@@ -56,26 +46,58 @@ func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
 			}
 		}
 	}()
-	g, ctx := errgroup.WithContext(ctx)
-	for i, keys := range ranges {
-		m := newMerge(in, spans, keys)
-		merges[i] = m
-		g.Go(func() error { return m.read(ctx, in, keys) })
+	var parts []*inputs
+	for _, part := range append(plan.remainders(), plan) {
+		in, more, err := runPart(ctx, env, part)
+		merges = append(merges, more...)
+		if err != nil {
+			return nil, err
+		}
+		parts = append(parts, in)
 	}
-	if err := g.Wait(); err != nil {
-		return nil, err
-	}
-	result, err := buildResult(env, merges, in.skipped.dropped, in.verify)
+	skipped := parts[len(parts)-1].skipped // remainders skip no table
+	result, err := buildResult(env, merges, skipped.dropped, func(read uint64) error { return verifyCount(parts, read) })
 	if err != nil {
 		return nil, err
 	}
-	result.BytesRead = plan.Bytes() - in.skipped.bytes
+	result.BytesRead = plan.Bytes() - skipped.bytes
 	for _, input := range plan.Inputs {
 		for _, t := range input.Tables {
 			result.Edit.Deleted = append(result.Edit.Deleted, manifest.DeletedTable{Level: input.Level, Num: t.Num})
 		}
 	}
 	return result, nil
+}
+
+// runPart runs the subcompactions of a plan, without its remainders. After an error, the caller
+// must discard the merges.
+func runPart(ctx context.Context, env *Env, plan *Plan) (_ *inputs, merges []*merge, _ error) {
+	elision := newTombstoneElision(env.Version, plan)
+	in, err := newInputs(env, plan, elision)
+	if err != nil {
+		return nil, nil, err
+	}
+	spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots, func(start, end []byte) bool { return !elision.mayHaveOlderRange(start, end) })
+	ranges, err := subcompactionRanges(in)
+	if err != nil {
+		return nil, nil, err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	for _, keys := range ranges {
+		m := newMerge(in, spans, keys)
+		merges = append(merges, m)
+		g.Go(func() error { return m.read(ctx, in, keys) })
+	}
+	if err := g.Wait(); err != nil {
+		return nil, merges, err
+	}
+	if plan.clip != nil && plan.Output == 0 { // the remainder must keep its place in L0
+		old := plan.Inputs[0].Tables[0]
+		for _, t := range merges[0].outputs.tables {
+			t.SmallestSeq, t.LargestSeq = old.SmallestSeq, old.LargestSeq
+		}
+	}
+	return in, merges, nil
 }
 
 // newMerge returns the merge for the subcompaction that covers keys. spans holds the range
@@ -120,7 +142,7 @@ func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 	r := &inputReader{in: in, keys: keys, reuse: m.outputs.reuse}
 	defer r.close() // for error paths; close is idempotent
 	defer m.purger.close()
-	if in.plan.Reason == reasonManual && in.plan.Bytes() > m.splitter.targetBytes {
+	if in.plan.Reason == reasonManual && m.splitter != nil && in.plan.Bytes() > m.splitter.targetBytes {
 		// Each subcompaction of each slice would otherwise end with an undersized table.
 		tail, err := in.tailStart(keys, m.splitter.targetBytes/2)
 		if err != nil {
@@ -138,10 +160,9 @@ func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 	return r.close()
 }
 
-// buildResult combines the merges of consecutive key ranges into one Result and syncs the
-// directory. skipped counts the entries of the tables that were dropped without being read.
-// buildResult first calls verify with the number of entries read, and checks that every entry was
-// either written or dropped.
+// buildResult combines merges into one Result and syncs the directory. skipped counts the entries
+// of the tables that were dropped without being read. buildResult first calls verify with the
+// number of entries read, and checks that every entry was either written or dropped.
 func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read uint64) error) (*Result, error) {
 	r := &Result{Edit: &manifest.Edit{ColumnFamily: env.Version.ID}, In: skipped.Total(), Dropped: skipped}
 	all := make(map[uint64]*blobGarbage)

@@ -128,8 +128,8 @@ func TestMissingEntriesAreFound(t *testing.T) {
 	for ok := it.First(); ok; ok = it.Next() {
 		n++
 	}
-	require.NoError(t, in.verify(n))
-	require.ErrorContains(t, in.verify(n-1), "the input tables declare")
+	require.NoError(t, verifyCount([]*inputs{in}, n))
+	require.ErrorContains(t, verifyCount([]*inputs{in}, n-1), "the input tables declare")
 	require.NoError(t, all.close())
 
 	// If a table's statistics omitted its range tombstones, deleted keys would reappear.

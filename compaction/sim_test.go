@@ -44,6 +44,11 @@ func TestSimulation(t *testing.T) {
 					tr.run(plan)
 					tr.check()
 				}
+				if rng.Intn(4) == 0 {
+					names := tr.keyNames(400)
+					lo := rng.Intn(400)
+					tr.compactRange([]byte(names[lo]), []byte(names[min(399, lo+rng.Intn(60))]), nil, func(*Plan) { tr.check() })
+				}
 				if rng.Intn(8) == 0 {
 					tr.compactUntilIdle()
 					tr.check()

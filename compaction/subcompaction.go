@@ -20,7 +20,7 @@ const (
 // MaxSubcompactions returns the largest number of subcompactions that is useful for the plan, given
 // the size of its inputs. It is at least 1.
 func (p *Plan) MaxSubcompactions(o Options) int {
-	if p.TrivialMove || p.purge || p.backfill != nil || p.DropIfDeleted || p.Output == 0 || p.Reason == reasonSmallFiles {
+	if p.TrivialMove || p.purge || p.clip != nil || p.backfill != nil || p.DropIfDeleted || p.Output == 0 || p.Reason == reasonSmallFiles {
 		return 1
 	}
 	return int(max(1, p.Bytes()/(minSubcompactionFiles*p.fileBytes(o))))

@@ -48,6 +48,9 @@ type SurveyEnv struct {
 // readCost is the cost of a disk read, in the units of SurveyEnv.Budget.
 const readCost = 16
 
+// sampleIterOptions are for an iterator that reads only a few entries.
+var sampleIterOptions = sstable.IterOptions{Compaction: true, Readahead: 4 << 10}
+
 // maxOperandSteps limits the merge operands of one key that a lookup steps over in a table.
 const maxOperandSteps = 64
 
@@ -234,7 +237,7 @@ func (env *SurveyEnv) checkTable(s *sample, t *manifest.Table, limit uint64) err
 		return err
 	}
 	env.Budget -= readCost
-	return s.findNewer(t.Order, r.NewIterator(sstable.IterOptions{Compaction: true, Readahead: 4 << 10}), limit, maxOperandSteps)
+	return s.findNewer(t.Order, r.NewIterator(sampleIterOptions), limit, maxOperandSteps)
 }
 
 // findRangeDel records a range tombstone up to sequence number limit that hides s, if there is one.

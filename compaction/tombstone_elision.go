@@ -13,7 +13,7 @@ import (
 //
 // The tracked tables are those that are not inputs and that are:
 //
-//   - in L0 and older than the newest input;
+//   - in L0 and older than the newest input, unless a clip rules them out;
 //   - in any level below the first input level, including levels that the plan skips; or
 //   - in the first input level, if that is not L0, and overlapping the inputs. This happens only if
 //     RocksDB split the versions of one user key across tables.
@@ -45,7 +45,7 @@ func newTombstoneElision(v *manifest.Version, plan *Plan) *tombstoneElision {
 		}
 	}
 	b := &tombstoneElision{order: v.Order}
-	if first == 0 {
+	if first == 0 && (plan.clip == nil || plan.clip.inverted) {
 		below := false
 		for _, t := range v.Levels[0] {
 			switch {

@@ -10,10 +10,14 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// Compact flushes the memtables and then compacts every table that overlaps [lo, hi) into the last
-// level. This reclaims the space of deleted, overwritten and expired entries, except those that an
-// open snapshot still needs. A nil bound leaves that end of the range open. A range applies to the
+// Compact flushes the memtables and then compacts the keys in [lo, hi) into the last level. This
+// reclaims the space of deleted, overwritten and expired entries, except those that an open
+// snapshot still needs. A nil bound leaves that end of the range open. A range applies to the
 // default column family, but Compact(nil, nil) compacts the whole database with all its families.
+//
+// Compact rewrites only tables that overlap the range. Only Compact(nil, nil) also rewrites the
+// blob files that contain garbage. A range leaves that garbage to hole punching and to garbage
+// collection.
 //
 // Compact works in slices of a few tables, and automatic compactions run between them. If the disk
 // has no room for a slice, Compact reclaims the space by rewriting one table at a time, and may
@@ -122,6 +126,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		if err := f.sliceTurn.Acquire(ctx, 1); err != nil {
 			return err
 		}
+		f.probe(manual)
 		reschedule := db.scheduler.noteSchedules()
 		plan, err := f.runManual(ctx, pick, installed)
 		failed := err != nil && !db.reportCorruption(err) // the next plan avoids a corrupt file
@@ -136,6 +141,18 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 			return f.skippedDamage(lo, hi)
 		}
 	}
+}
+
+// probe calls manual.Probe, unless Close has begun and may release the files.
+func (f *Family) probe(manual *compaction.Manual) {
+	if !f.db.scheduler.beginWork() {
+		return
+	}
+	defer f.db.scheduler.workers.Done()
+	defer f.db.panicked.recoverAfter()
+	version := f.version()
+	defer version.Unref()
+	manual.Probe(f.compactionEnv(version))
 }
 
 // leaveToManual reports whether automatic compactions should wait for a call of Compact, which

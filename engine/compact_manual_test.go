@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -139,5 +140,77 @@ func TestOnlyCompactFoldsLargeLists(t *testing.T) {
 		require.False(t, folded())
 		require.NoError(t, db.Compact(nil, nil))
 		require.True(t, folded())
+	}
+}
+
+// Writes to all keys precede each call, so that every flush spans the whole tree. Neither the call
+// nor the background work after it may rewrite the tables far from the range.
+func TestRangeOperationsStayInRange(t *testing.T) {
+	const keys = 8000
+	key := func(i int) []byte { return fmt.Appendf(nil, "%06d", i) }
+	operations := map[string]func(db *DB, lo, hi []byte) error{
+		"Compact": (*DB).Compact,
+		"Backfill": func(db *DB, lo, _ []byte) error {
+			return db.Backfill(context.Background(), func(b *Batch) error {
+				b.Put(lo, nil)
+				return nil
+			})
+		},
+		"DeleteRange": func(db *DB, _, _ []byte) error { return db.Flush() },
+	}
+	for name, operation := range operations {
+		for _, policy := range []Compaction{Leveled, Tiered, LazyLeveled} {
+			t.Run(fmt.Sprint(name, "/", policy), func(t *testing.T) {
+				db, err := Open("db", &Options{FS: NewMemFS(), Compaction: policy, MemtableSize: 1 << 20, Sync: SyncNone, Compression: NoCompression})
+				require.NoError(t, err)
+				defer db.Close()
+				for i := range keys {
+					require.NoError(t, db.Put(key(i), make([]byte, 1000), nil))
+				}
+				require.NoError(t, db.Compact(nil, nil))
+				before := db.TablesOfAllFamilies()
+				random := rand.New(rand.NewPCG(1, 2))
+				for round := range 10 {
+					for range 20 {
+						require.NoError(t, db.Put(key(random.IntN(keys)), nil, nil))
+					}
+					lo, hi := key(keys/2+20*round), key(keys/2+20*round+10)
+					if round%3 < 2 {
+						require.NoError(t, db.DeleteRange(lo, hi, nil))
+					}
+					require.NoError(t, operation(db, lo, hi))
+					require.NoError(t, db.WaitIdle(t.Context()))
+				}
+				after := db.TablesOfAllFamilies()
+				for _, table := range before {
+					if !table.Overlaps(key(keys/2), key(keys/2+200)) {
+						require.Contains(t, after, table)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestCompactReclaimsAllBlobValues(t *testing.T) {
+	for _, size := range []int{8_000, 50_000} { // only the large values get holes
+		fs := vfs.NewMem()
+		fs.SetHolePunching(true)
+		db, err := Open("db", &Options{FS: fs, MemtableSize: 1 << 20, Sync: SyncNone, Compression: NoCompression})
+		require.NoError(t, err)
+		for i := range 100 {
+			require.NoError(t, db.Put(fmt.Append(nil, i), bytes.Repeat(fmt.Appendf(nil, "value%3d", i), size/8), nil))
+		}
+		require.NoError(t, db.Flush())
+		require.NoError(t, db.Delete([]byte("42"), nil))
+		require.NoError(t, db.Compact(nil, nil))
+		require.NoError(t, db.Close())
+		names, err := fs.List("db")
+		require.NoError(t, err)
+		for _, name := range names {
+			data, err := vfs.ReadFile(fs, "db/"+name, 1<<30)
+			require.NoError(t, err)
+			require.False(t, bytes.Contains(data, []byte("value 42")), name)
+		}
 	}
 }

@@ -265,6 +265,7 @@ func TestCompactBesideDamage(t *testing.T) {
 	require.NoError(t, f.Compact([]byte("z"), nil))
 	f.reopen(func() { flipByte(t, f.fs, name, inData) })
 	require.NoError(t, f.Delete([]byte("z"), nil))
+	require.NotEmpty(t, f.unreadable())
 	f.flush(0, 50, 20)
 	require.NoError(t, f.Compact([]byte("y"), nil))
 	f.reported(name)

@@ -69,10 +69,10 @@ func flushAndWait(t testing.TB, db *engine.DB) {
 }
 
 // compactAndWait compacts the whole database, so that every overwritten blob record is known to be
-// dead, and waits for the hole punching.
+// dead, and waits for the hole punching. With a bound, Compact does not rewrite the blob files.
 func compactAndWait(t testing.TB, db *engine.DB) {
 	t.Helper()
-	require.NoError(t, db.Compact(nil, nil))
+	require.NoError(t, db.Compact([]byte{}, nil))
 	waitIdle(t, db)
 }
 
@@ -460,7 +460,7 @@ func TestHolesWithConcurrentReaders(t *testing.T) {
 		k := rng.IntN(keys)
 		require.NoError(t, db.Put(fmt.Appendf(nil, "k%02d", k), mark(k, i), &engine.WriteOptions{Sync: engine.SyncNone}))
 		if i%50 == 49 {
-			require.NoError(t, db.Compact(nil, nil))
+			require.NoError(t, db.Compact([]byte{}, nil))
 		}
 	}
 	close(done)
