@@ -223,14 +223,14 @@ func (db *DB) reportFlush(infos []FlushInfo, start time.Time) (tableBytes int64)
 // familyEdits is one atomic change of the manifest, with at most one edit for each column family.
 type familyEdits []*manifest.Edit
 
-// of returns the edit of a family, and adds it if necessary.
+// of returns the edit of a family, and adds it if necessary. It relies on ascending family IDs, and
+// keeps that order.
 func (es *familyEdits) of(family uint32) *manifest.Edit {
-	e := manifest.State(*es).Find(family)
-	if e == nil {
-		e = &manifest.Edit{ColumnFamily: family}
-		*es = append(*es, e)
+	i, found := slices.BinarySearchFunc(*es, family, func(e *manifest.Edit, id uint32) int { return cmp.Compare(e.ColumnFamily, id) })
+	if !found {
+		*es = slices.Insert(*es, i, &manifest.Edit{ColumnFamily: family})
 	}
-	return e
+	return (*es)[i]
 }
 
 // setLogNum makes the change declare the WAL segments before num obsolete.

@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -45,4 +46,31 @@ func TestManifestAheadOfLogs(t *testing.T) {
 	require.NoError(t, db.Put([]byte("k0"), []byte("after"), nil))
 	require.EqualValues(t, ahead+1, db.Metrics().VisibleSeq)
 	require.NoError(t, db.Close())
+}
+
+// A replay that needs several flushes meets the column families in any order.
+func TestReplayFlushesFamiliesInAnyOrder(t *testing.T) {
+	for seed := range uint64(10) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		fs := vfs.NewMem()
+		db := open(t, "db", &engine.Options{FS: fs, MemtableSize: 8 << 20})
+		for i := range 5 {
+			require.NoError(t, second(db.CreateFamily(fmt.Sprint("f", i), nil)))
+		}
+		for i := range 20 { // four of these values fill a flush of the next Open
+			f := existingFamily(db, db.Families()[rng.IntN(6)])
+			require.NoError(t, f.Put(fmt.Append(nil, i), make([]byte, 70_000), nil))
+		}
+		want, err := scanContents(db)
+		require.NoError(t, err)
+		crashed := fs.CrashLoseUnsynced()
+		require.NoError(t, db.Close())
+
+		db, err = engine.Open("db", small(crashed))
+		require.NoError(t, err, "seed %d", seed)
+		got, err := scanContents(db)
+		require.NoError(t, err)
+		require.Equal(t, want, got, "seed %d", seed)
+		require.NoError(t, db.Close())
+	}
 }
