@@ -298,8 +298,6 @@ func (b *backfill) commit(ctx context.Context, edits familyEdits) error {
 		if err := db.Sync(); err != nil { // shortens the pause
 			return false, err
 		}
-		db.ingestMu.Lock()
-		defer db.ingestMu.Unlock()
 		db.queue.stageMu.Lock()
 		defer db.queue.stageMu.Unlock()
 		db.snaps.gate.Lock()

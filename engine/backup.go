@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -32,7 +31,7 @@ type BackupInfo struct {
 }
 
 // Backup adds a backup of the database to the directory dir, which it creates if necessary. The
-// backup contains every write that returned before the call. Reads and writes may continue during
+// backup equals the database at one moment during the call. Reads and writes may continue during
 // the call. A writable database is flushed first, and a read-only one is not modified.
 //
 // A backup directory holds any number of backups, of one or several databases. They share their
@@ -143,14 +142,8 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 			return BackupInfo{}, err
 		}
 	}
-	for i := 0; i < len(states) && db.readOnly; i++ {
-		for _, m := range slices.Backward(slices.Collect(states[i].memtables())) {
-			if err := w.storeMemtable(m, image.state[i], c); err != nil {
-				return BackupInfo{}, err
-			}
-		}
-	}
-	if err := db.panicked.err(); err != nil {
+	err = image.addMemtables(w.ctx, states, w.dir.fs, w.dir.path(backupTempDir), func(t *manifest.Table) error { return w.storeTempTable(t, c) })
+	if err != nil {
 		return BackupInfo{}, err
 	}
 	c.setImage(image)
@@ -219,33 +212,17 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	return failed
 }
 
-// storeMemtable stores the entries of m as an L0 table, and adds that table to state and to c.
-func (w *backupWriter) storeMemtable(m *memTable, state *manifest.Edit, c *backupCatalog) error {
-	// The table must have the same name and bytes each time, so that backups can share it.
-	env := m.family.standaloneEnv(0)
-	env.FS, env.Dir, env.NowMillis, env.MinBlobSize = w.dir.fs, w.dir.path(backupTempDir), 0, 0
-	num := uint64(1)
-	for _, f := range c.Contents {
-		_, used, _ := filename.Parse(f.Name)
-		num = max(num, used+1)
-	}
-	env.NewFileNum = func() uint64 { return num }
-	it := m.NewIterator()
-	defer it.Close()
-	res, err := compaction.Flush(w.ctx, env, it, m.RangeDels().List())
-	if err != nil || res == nil {
-		return err
-	}
-	name := filename.Path(env.Dir, filename.Table, num)
-	defer func() { _ = env.FS.Remove(name) }() // the next backup would remove it too
-	f, err := env.FS.Open(name, vfs.Direct)
+// storeTempTable stores a table from the temporary directory, and adds it to c.
+func (w *backupWriter) storeTempTable(t *manifest.Table, c *backupCatalog) error {
+	name := filename.Path(w.dir.path(backupTempDir), filename.Table, t.Num)
+	defer func() { _ = w.dir.fs.Remove(name) }() // the next backup would remove it too
+	f, err := w.dir.fs.Open(name, vfs.Direct)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	stored, err := w.storeTable(f, res.Tables[0])
+	stored, err := w.storeTable(f, t)
 	c.add(stored)
-	addFlushed(state, res.Edit)
 	return err
 }
 

@@ -9,12 +9,11 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // Checkpoint creates a consistent, independent copy of the database in dir, which must be empty or
-// not exist. The copy contains every write that returned before the call, and can be opened with
+// not exist. The copy equals the database at one moment during the call, and can be opened with
 // Open. Reads and writes may continue during the call.
 //
 // Checkpoint flushes the memtables and then hard-links the tables and blob files, so it takes
@@ -29,7 +28,7 @@ import (
 // A relative dir is resolved from the working directory at the time of the call.
 func (db *DB) Checkpoint(dir string) error {
 	if err := db.checkpoint(dir); err != nil {
-		if db.closed.Load() && errors.Is(err, fs.ErrClosed) {
+		if db.closed.Load() && (errors.Is(err, fs.ErrClosed) || errors.Is(err, context.Canceled)) {
 			err = ErrClosed
 		}
 		return fmt.Errorf("checkpoint %s to %s: %w", db.dir, dir, classify(err))
@@ -136,8 +135,7 @@ func removeDir(fsys vfs.FS, dir string) {
 	}
 }
 
-// fillCheckpoint creates a database with the contents of the current versions in the empty
-// directory dir of fsys.
+// fillCheckpoint creates a database with the current contents in the empty directory dir of fsys.
 func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
 	states, image, err := db.takeImage()
 	if err != nil {
@@ -149,107 +147,10 @@ func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
 			return err
 		}
 	}
-	return image.install(fsys, dir)
-}
-
-// image is the metadata of an independent copy of a database.
-type image struct {
-	state    manifest.State
-	options  string   // the OPTIONS file, or empty if none is needed
-	repaired []uint64 // the blob files in CAMBIUM-REPAIRED
-}
-
-// takeImage returns the read states of all column families at one moment, and an image of their
-// versions. The caller must unref the read states.
-//
-// A purge, an ingest or a backfill can put the tables ahead of unflushed writes, so takeImage may
-// have to flush. Further ingests and backfills wait meanwhile, or they could starve it.
-func (db *DB) takeImage() (readStates, image, error) {
-	db.ingestMu.Lock()
-	defer db.ingestMu.Unlock()
-	for {
-		states, im, err := db.tryTakeImage()
-		if !errors.Is(err, errTablesNeedWAL) {
-			return states, im, err
-		}
-		if err := db.Flush(); err != nil {
-			return nil, image{}, err
-		}
-	}
-}
-
-var errTablesNeedWAL = errors.New("the tables are ahead of unflushed writes")
-
-func (db *DB) tryTakeImage() (readStates, image, error) {
-	db.familiesMu.Lock()
-	defer db.familiesMu.Unlock()
-	db.installMu.Lock()
-	defer db.installMu.Unlock()
-	db.mu.Lock()
-	needWAL := max(db.purgedSeq, db.ingestedSeq) > db.tablesOnlySeq()
-	db.mu.Unlock()
-	if needWAL {
-		return nil, image{}, errTablesNeedWAL
-	}
-	states, err := db.loadReadStates()
-	if err != nil {
-		return nil, image{}, err
-	}
-	// The sequence number is loaded after the versions, so no entry in them is newer.
-	state, lastSeq := states.versions().Snapshot(), db.visibleSeq.Load()
-	state[0].LastSeq = &lastSeq
-	return states, image{state, db.optionsFiles.forImage(states.versions()), db.tables.repairedBlobs()}, nil
-}
-
-// forImage returns the OPTIONS file for a copy of the versions, or "" if none is needed.
-func (s *optionsFiles) forImage(versions manifest.Versions) string {
-	o, changed := s.intact().withFamilies(s.families())
-	if !changed && s.intact().name == "" {
-		return ""
-	}
-	for _, section := range o.sections { // RocksDB must not use the original's directories for the copy
-		section.remove("wal_dir")
-		section.remove("db_log_dir")
-	}
-	nextFile := uint64(1)
-	for _, t := range versions.Tables() {
-		nextFile = max(nextFile, t.Num+1)
-	}
-	return o.encode(nextFile, "")
-}
-
-// install turns dir, which holds the synced files of the image, into a cleanly closed database.
-func (im image) install(fsys vfs.FS, dir string) error {
-	if im.options != "" {
-		for _, t := range []filename.Type{filename.OptionsCopy, filename.Options} {
-			if err := filename.Publish(fsys, dir, filename.Base(t, 1), 1, []byte(im.options)); err != nil {
-				return err
-			}
-		}
-	}
-	if len(im.repaired) > 0 {
-		if err := writeRepairedBlobs(fsys, dir, 1, im.repaired); err != nil {
-			return err
-		}
-	}
-	set, err := manifest.Install(fsys, dir, im.state)
-	if err != nil {
+	if err := image.addMemtables(db.ctx, states, fsys, dir, nil); err != nil {
 		return err
 	}
-	return writeCloseRecord(fsys, dir, set, 0, 0)
-}
-
-// stateFiles returns the base names of the tables and blob files that the edits add.
-func stateFiles(edits ...*manifest.Edit) (names []string) {
-	for _, e := range edits {
-		for _, a := range e.Added {
-			names = append(names, filename.Base(filename.Table, a.Table.Num))
-		}
-		for i := range e.BlobsAdded {
-			names = append(names, filename.Base(filename.Blob, e.BlobsAdded[i].Num))
-		}
-	}
-	return names
+	return image.install(fsys, dir)
 }
 
 // linkOrCopy hard-links the file from in src to the new name to in dst, or copies the file if

@@ -51,8 +51,8 @@ import (
 //     after walErrorHandler has replaced the WAL and discarded the unpublished entries.
 //   - Only the holder of stageMu modifies the active memtables.
 //
-// Lock order: DB.ingestMu, DB.familiesMu, stageMu, DB.installMu, and then one of commitQueue.mu,
-// publishMu and DB.mu. Those three are never held together.
+// Lock order: DB.familiesMu, stageMu, DB.installMu, and then one of commitQueue.mu, publishMu and
+// DB.mu. Those three are never held together.
 
 // commit is one batch on its way through the write path.
 type commit struct {

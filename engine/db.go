@@ -38,7 +38,6 @@ type DB struct {
 	optionsFiles  optionsFiles
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
-	ingestMu  sync.Mutex // held while an ingest or a backfill commits; see takeImage
 	freeWALMu sync.Mutex // serializes freeWAL
 
 	groups        atomic.Pointer[memtableGroups] // nil unless the database is open
@@ -61,7 +60,6 @@ type DB struct {
 	flushedSeq  uint64            // every write up to this sequence number is in a table
 	ingestedSeq uint64            // sequence number of the last ingested table or backfill
 	backfill    *backfill         // the running one, or nil
-	purgedSeq   uint64            // the tables may lack entries that the writes up to this one hide
 	cacheEpoch  uint64            // see invalidateReadCaches
 	completed   CompactionMetrics // counts the flushes and compactions that have ended
 	changed     *sync.Cond        // on mu; signaled when a field in this block changes

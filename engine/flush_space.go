@@ -76,7 +76,6 @@ func (f *Family) consultMemtables(env *compaction.Env) (release func()) {
 		for m := range rs.memtables() {
 			env.Memtables = append(env.Memtables, m.Memtable)
 		}
-		db.purgedSeq = max(db.purgedSeq, synced)
 	}
 	return rs.unref
 }

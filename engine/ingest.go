@@ -120,8 +120,6 @@ func (f *Family) ingest(tables []*externalTable) error {
 		db.removeOutputs(f.ingestEdit(tables, nil))
 		return err
 	}
-	db.ingestMu.Lock()
-	defer db.ingestMu.Unlock()
 	db.queue.stageMu.Lock()
 	defer db.queue.stageMu.Unlock()
 	first, err := f.prepareIngest(tables)

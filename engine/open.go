@@ -405,7 +405,7 @@ func (db *DB) openReadOnly() error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(db.checkOptionsAreCurrent(dir, now), db.checkNoFamilyWasDropped(), replayErr); err != nil {
+	if err := cmp.Or(db.checkOptionsAreCurrent(dir, now), db.checkFamiliesAreCurrent(), replayErr); err != nil {
 		return err
 	}
 	db.mu.Lock()
@@ -430,9 +430,9 @@ func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
 	return err
 }
 
-// checkNoFamilyWasDropped returns an error if a writer has dropped a column family since the
-// manifest was read. The WAL does not record the drop, but may have writes that follow it.
-func (db *DB) checkNoFamilyWasDropped() error {
+// checkFamiliesAreCurrent returns an error if a writer has created or dropped a column family since
+// the manifest was read. The WAL does not record such a change, but may have writes that follow it.
+func (db *DB) checkFamiliesAreCurrent() error {
 	if !db.manifestChanged() {
 		return nil
 	}
@@ -441,10 +441,10 @@ func (db *DB) checkNoFamilyWasDropped() error {
 		return err
 	}
 	defer now.Close()
-	for _, f := range db.families.all() {
-		if !now.HasFamily(f.meta.ID) {
-			return errFamiliesChanged
-		}
+	versions := now.All()
+	defer versions.Unref()
+	if now.MaxColumnFamily() != db.set.MaxColumnFamily() || len(versions) != len(db.families.all()) { // IDs are never reused
+		return errFamiliesChanged
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package engine_test
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -65,4 +66,27 @@ func TestOpenReadOnlyDuringDropFamily(t *testing.T) {
 			require.Equal(t, []string{engine.DefaultFamily}, reader.Families())
 		})
 	}
+}
+
+// The reader finds the family in the OPTIONS file, but not yet in the manifest.
+func TestOpenReadOnlyDuringCreateFamily(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	db := open(t, "db", &engine.Options{FS: fault})
+	defer db.Close()
+	paused, resume, created := make(chan struct{}), make(chan struct{}), make(chan error)
+	fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "MANIFEST-*", Delay: 1})
+	fault.SetSleep(func(time.Duration) {
+		close(paused)
+		<-resume
+	})
+	go func() { created <- second(db.CreateFamily("new", nil)) }()
+	<-paused
+	reader := openOvertaken(t, mem, sync.OnceFunc(func() {
+		close(resume)
+		require.NoError(t, <-created)
+		put(t, db, "new=created")
+	}))
+	require.Equal(t, "new=created", content(t, reader, nil))
+	require.Equal(t, db.Families(), reader.Families())
 }
