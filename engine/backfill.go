@@ -21,12 +21,12 @@ import (
 //  1. The backfill takes a snapshot. Later writes then keep their tombstones and sequence numbers.
 //     A compaction that is picked during the backfill does not see the new tables, so it respects
 //     the snapshot even if it runs afterwards.
-//  2. It leaves out the keys that have a value in the snapshot. It compacts away the earlier
-//     tombstones and expired values of the other keys.
+//  2. It waits until the earlier snapshots are closed, and leaves out the keys that have a value in
+//     its own. It compacts away the earlier tombstones and expired values of the other keys.
 //  3. It merges the entries of each family with the tables that they overlap in the last level.
-//  4. Once no other snapshot is open, it installs all outputs with one manifest edit. Like an
-//     ingest, that uses up a sequence number, by which compare-and-swap and recovery notice the
-//     change.
+//  4. It installs all outputs with one manifest edit. Like an ingest, that uses up a sequence
+//     number, by which compare-and-swap and recovery notice the change. No sequence number hides
+//     the entries from open snapshots, so those keep the previous read states (missedBackfill).
 
 // Backfill stores a batch of puts as if they were older than all concurrent writes. It bypasses the
 // WAL and the upper levels, so it writes each byte only once. Use it to copy data into a database
@@ -42,11 +42,14 @@ import (
 // family first. When Backfill returns nil, the puts and all earlier writes are durable. Calls run
 // one at a time, and other writes pause for three fsyncs.
 //
-// Snapshots and transactions never change, so Backfill waits until none is open. It also waits
-// while compactions are behind. It returns ErrStalled after Options.MaxStall, or after a quarter of
-// that time once it has written its tables. It returns ErrConflict after a concurrent range delete
-// with an open end. It returns ErrInvalidArgument for a repeated key, an operation other than a
-// put, or a family with a merge operator.
+// Backfill waits for the snapshots and transactions that are open when fill returns, and while
+// compactions are behind. It returns ErrStalled after Options.MaxStall. Later snapshots do not
+// delay it. They never change either, and pin files and memtables as an iterator does. A
+// transaction conflicts if it has read a key that is stored before its commit.
+//
+// Backfill returns ErrConflict after a concurrent range delete with an open end. It returns
+// ErrInvalidArgument for a repeated key, an operation other than a put, or a family with a merge
+// operator.
 func (db *DB) Backfill(ctx context.Context, fill func(*Batch) error) error {
 	if db.readOnly {
 		return db.readOnlyError("backfill")
@@ -148,9 +151,11 @@ func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 	}
 	defer db.scheduler.workers.Done()
 	defer db.scheduler.beginManual()()
-	// A stalled writer would hold stageMu while it waits for a compaction of the reserved tables.
+	earlier := db.snaps.open()
 	if err := retryBackfill(ctx, db.opts.MaxStall, func() (bool, error) {
-		return db.snaps.count() == 1 && !slices.ContainsFunc(runs, (*backfillRun).isBehind), nil
+		earlier = slices.DeleteFunc(earlier, func(s *snapshotState) bool { return s == b.snap.snapshotState || s.closed.Load() })
+		// A stalled writer would hold stageMu and wait for a compaction of the reserved tables.
+		return len(earlier) == 0 && !slices.ContainsFunc(runs, (*backfillRun).isBehind), nil
 	}); err != nil {
 		return err
 	}
@@ -174,7 +179,7 @@ func retryBackfill(ctx context.Context, limit time.Duration, step func() (done b
 			return err
 		}
 		if time.Since(start) >= limit {
-			return errorf(ErrStalled, "waited %v for compactions, or for all snapshots and transactions to end: "+
+			return errorf(ErrStalled, "waited %v for compactions, or for earlier snapshots and transactions to end: "+
 				"close them and retry, or raise Options.MaxStall", limit)
 		}
 		if err := sleepContext(ctx, recheckInterval); err != nil {
@@ -260,7 +265,7 @@ func (it *Iterator) hasEntryOrTombstone(key []byte, first bool) (bool, error) {
 func (b *backfill) merge(ctx context.Context, edits familyEdits) error {
 	db := b.db
 	if len(edits) == len(b.runs) {
-		return b.commit(ctx, edits)
+		return b.commit(edits)
 	}
 	run := b.runs[len(edits)]
 	f := run.family
@@ -291,40 +296,39 @@ func (b *backfill) merge(ctx context.Context, edits familyEdits) error {
 }
 
 // commit runs step 4. On error it removes the outputs, as DB.install does.
-func (b *backfill) commit(ctx context.Context, edits familyEdits) error {
+func (b *backfill) commit(edits familyEdits) error {
 	db := b.db
-	installing := false
-	err := retryBackfill(ctx, db.opts.MaxStall/4, func() (bool, error) {
-		if err := db.Sync(); err != nil { // shortens the pause
-			return false, err
-		}
-		db.queue.stageMu.Lock()
-		defer db.queue.stageMu.Unlock()
-		db.snaps.gate.Lock()
-		defer db.snaps.gate.Unlock()
-		if db.snaps.count() > 1 {
-			return false, nil
-		}
-		// An open range ends at the keys that existed when it was staged.
-		if db.queue.openRangeSeq > b.snap.seq || db.queue.openRanges.Load() != b.openRanges {
-			return false, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
-		}
-		for _, run := range b.runs { // the manifest would skip the edit of a dropped family
-			if err := run.family.usable(); err != nil {
-				return false, err
-			}
-		}
-		seq, err := db.nextIngestSeq(1)
-		if err != nil {
-			return false, err
-		}
-		installing = true
-		return true, db.installBackfill(edits, seq)
-	})
-	if !installing {
+	if err := db.Sync(); err != nil { // shortens the pause
 		db.removeOutputs(edits...)
+		return err
 	}
-	return err
+	db.queue.stageMu.Lock()
+	defer db.queue.stageMu.Unlock()
+	seq, err := b.prepareCommit()
+	if err != nil {
+		db.removeOutputs(edits...)
+		return err
+	}
+	db.snaps.gate.Lock()
+	defer db.snaps.gate.Unlock()
+	b.hideFromSnapshots()
+	return db.installBackfill(edits, seq)
+}
+
+// prepareCommit makes all earlier writes durable, and returns the sequence number of the backfill.
+// The caller must hold queue.stageMu.
+func (b *backfill) prepareCommit() (seq uint64, _ error) {
+	db := b.db
+	// An open range ends at the keys that existed when it was staged.
+	if db.queue.openRangeSeq > b.snap.seq || db.queue.openRanges.Load() != b.openRanges {
+		return 0, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
+	}
+	for _, run := range b.runs { // the manifest would skip the edit of a dropped family
+		if err := run.family.usable(); err != nil {
+			return 0, err
+		}
+	}
+	return db.nextIngestSeq(1)
 }
 
 // installBackfill makes the edits visible as the write seq. The caller must hold queue.stageMu.

@@ -226,6 +226,72 @@ func TestBackfillWaitsForSnapshots(t *testing.T) {
 	})
 }
 
+// At every moment, some transaction is open.
+func TestBackfillBesideOverlappingTransactions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := open(t, "db", small(vfs.NewMem()))
+		defer db.Close()
+		tx := db.Begin()
+		done := make(chan error, 1)
+		go func() { done <- backfill(t, db, "a=copy", func() {}) }()
+		for len(done) == 0 {
+			time.Sleep(time.Second)
+			next := db.Begin()
+			require.NoError(t, errors.Join(tx.Put([]byte("b"), []byte("tx")), tx.Commit()))
+			tx = next
+		}
+		tx.Rollback()
+		require.NoError(t, <-done)
+		require.Equal(t, "a=copy b=tx", content(t, db, nil))
+	})
+}
+
+// Transactions that begin during a backfill do not see it, and conflict if they have read its keys.
+func TestTransactionsMissBackfill(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	defer db.Close()
+	other, err := db.CreateFamily("other", nil)
+	require.NoError(t, err)
+	put(t, db, "a=old")
+	reads := []struct {
+		lower, upper string // a point if upper is empty
+		conflict     bool
+	}{{"a", "", false}, {"c", "", true}, {"d", "", false}, {"b", "c", false}, {"b", "d", true}, {"d", "e", false}, {"d", "z", true}, {"f", "z", false}}
+	var txs []*engine.Tx
+	var snapshot *engine.Snapshot
+	onTableSync(fs, 1, func() {
+		snapshot = db.NewSnapshot()
+		for range 2 * len(reads) {
+			txs = append(txs, db.Begin())
+		}
+	})
+	require.NoError(t, backfill(t, db, "a=copy c=copy e=copy", func() {}))
+	put(t, db, "0=new")
+	require.NoError(t, db.Compact(nil, nil))
+	require.Equal(t, "0=new a=old c=copy e=copy", content(t, db, nil))
+	require.Equal(t, "a=old", content(t, db, snapshot))
+	for i, tx := range txs {
+		read := reads[i/2]
+		if i%2 == 1 {
+			tx, read.conflict = tx.In(other), read.conflict || read.lower == "a"
+		}
+		if read.upper == "" {
+			value, _ := tx.Get([]byte(read.lower)) // most keys are absent
+			require.NotEqual(t, "copy", string(value))
+		} else {
+			for key := range tx.All(&engine.IterOptions{Lower: []byte(read.lower), Upper: []byte(read.upper)}) {
+				t.Errorf("transaction %d sees %s", i, key)
+			}
+		}
+		require.NoError(t, tx.Put([]byte("0"), nil))
+		require.Equal(t, read.conflict, errors.Is(tx.Commit(), engine.ErrConflict), "transaction %d", i)
+	}
+	require.NoError(t, errors.Join(snapshot.Close(), db.WaitIdle(t.Context())))
+	require.ErrorIs(t, second(snapshot.Get([]byte("a"))), engine.ErrClosed)
+	require.Zero(t, db.Metrics().Pinned)
+}
+
 // An iterator keeps its view, and the empty span that it finds does not apply to later ones.
 func TestBackfillAmongTombstones(t *testing.T) {
 	db := open(t, "db", small(vfs.NewMem()))

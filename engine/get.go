@@ -77,7 +77,7 @@ func (r reader) begin() (rs *readState, readSeq uint64, err error) {
 	if r.family.db != r.snap.db {
 		return nil, 0, errorf(ErrInvalidArgument, "the snapshot belongs to another database than column family %q", r.family.meta.Name)
 	}
-	if rs, err = r.family.loadReadState(); err != nil {
+	if rs, err = r.snap.loadReadState(r.family); err != nil {
 		return nil, 0, err
 	}
 	// If the snapshot is still open now, no flush or compaction that led to rs dropped its data.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"iter"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,7 @@ type snapshotState struct {
 	db     *DB
 	seq    uint64
 	closed atomic.Bool // set before seq is removed from DB.snaps
+	missed atomic.Pointer[missedBackfill]
 }
 
 var errSnapshotClosed = errorf(ErrClosed, "snapshot is closed")
@@ -72,6 +74,9 @@ func (s *Snapshot) Close() error {
 	}
 	delete(snaps.created, s.snapshotState)
 	snaps.mu.Unlock()
+	if missed := s.missed.Load(); missed != nil {
+		missed.before.unref()
+	}
 	if s.seq < s.db.maxTableSeq.Load() { // otherwise the tables hold nothing only for it
 		s.db.scheduler.schedule()
 	}
@@ -118,6 +123,12 @@ func (s *snapshots) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.seqs)
+}
+
+func (s *snapshots) open() []*snapshotState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.created))
 }
 
 // oldestFrom returns the oldest snapshot that can see seq, or ikey.MaxSeq.

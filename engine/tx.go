@@ -198,13 +198,16 @@ func (tx *Tx) Commit() error {
 	})
 }
 
-// validate returns a ConflictError if a write with a sequence number in (after, upTo] has affected
-// one of the transaction's reads.
+// validate returns a ConflictError if a write with a sequence number in (after, upTo], or a
+// backfill, has affected one of the transaction's reads.
 func (tx *txState) validate(after, upTo uint64) error {
 	for _, span := range tx.reads {
 		key, err := span.writtenBetween(after, upTo)
 		if err != nil {
 			return err
+		}
+		if key == nil {
+			key = tx.snap.missed.Load().storedIn(span)
 		}
 		if key != nil {
 			return &ConflictError{Family: span.family.meta.Name, Key: key}
