@@ -150,28 +150,30 @@ func (db *DB) space(versions manifest.Versions) SpaceMetrics {
 	if err != nil {
 		return s
 	}
-	var manifestBytes int64
+	var others int64
 	for _, n := range names {
-		t, num, ok := filename.Parse(n)
-		if !ok || (t != filename.Log && t != filename.Blob && t != filename.Manifest && t != filename.Table) || (t == filename.Table && live[num]) {
+		t, num, _ := filename.Parse(n)
+		if t == filename.Table && live[num] {
 			continue
 		}
-		info, err := db.fs.Stat(filename.Path(db.dir, t, num))
-		if err != nil {
+		info, err := db.fs.Stat(filename.Join(db.dir, n))
+		if err != nil || info.IsDir() {
 			continue
 		}
+		used := min(info.Size(), vfs.Allocated(info)) // a file may be sparse
 		switch t {
 		case filename.Log:
-			s.Logs += min(info.Size(), vfs.Allocated(info)) // sparse on a nearly full disk
+			s.Logs += used
 		case filename.Table:
 			s.OtherTables += info.Size()
 		case filename.Blob:
 			s.Blobs += vfs.Allocated(info) // excludes holes
-		case filename.Manifest:
-			manifestBytes += info.Size()
+		case filename.Reserve:
+			s.Reserve = used
+		default:
+			others += used
 		}
 	}
-	s.Reserve = db.reserve.held()
-	s.Disk = s.Tables + s.OtherTables + s.Blobs + s.Logs + s.Reserve + manifestBytes
+	s.Disk = s.Tables + s.OtherTables + s.Blobs + s.Logs + s.Reserve + others
 	return s
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand"
+	"os"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"testing"
@@ -238,6 +240,27 @@ func TestSequentialLoadIsNotRewritten(t *testing.T) {
 	m := db.Metrics()
 	require.Greater(t, m.Levels[6].Tables, 8)
 	require.Zero(t, m.Compaction.Compactions)
+}
+
+func TestDiskMetricCountsEveryFile(t *testing.T) {
+	dir := t.TempDir()
+	db := open(t, dir, &engine.Options{Sync: engine.SyncNone})
+	defer db.Close()
+	require.NoError(t, second(db.CreateFamily("other", nil)))
+	put(t, db, "a=1")
+	flushAndWait(t, db)
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	space := db.Metrics().Space
+	want := space.Tables + space.Logs // the WAL may still be preparing a segment
+	for _, e := range entries {
+		if ext := filepath.Ext(e.Name()); ext != ".sst" && ext != ".log" {
+			info, err := e.Info()
+			require.NoError(t, err)
+			want += min(info.Size(), vfs.Allocated(info))
+		}
+	}
+	require.Equal(t, want, space.Disk)
 }
 
 // TestPinnedMetrics holds an iterator and a snapshot across a compaction.
