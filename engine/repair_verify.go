@@ -192,7 +192,11 @@ func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) er
 		return err
 	}
 	defer f.Close()
-	s, err := sstable.Salvage(zeroFillFile{f}, append([]*ikey.Order{t.Order}, r.db.orders...)...)
+	var inBounds func(ikey.Key) bool
+	if t.Size > 0 { // otherwise no manifest describes the table
+		inBounds = func(k ikey.Key) bool { return k.Seq() <= t.LargestSeq && t.Contains(k.User) }
+	}
+	s, err := sstable.Salvage(zeroFillFile{f}, inBounds, append([]*ikey.Order{t.Order}, r.db.orders...)...)
 	if err != nil {
 		return err
 	}

@@ -249,7 +249,7 @@ func FuzzFilter(f *testing.F) {
 func salvageWithKeyList(t *testing.T, list []byte) {
 	table := newTable(t, seedKeys(6), sstable.WriterOptions{BlockSize: 50, UserProperties: map[string]string{sstable.PropertyKeys: string(list)}})
 	table[0] ^= 1
-	_, err := sstable.Salvage(newFile(tableName, table))
+	_, err := sstable.Salvage(newFile(tableName, table), nil)
 	must(t, err)
 }
 

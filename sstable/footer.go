@@ -2,6 +2,7 @@ package sstable
 
 import (
 	"encoding/binary"
+	"errors"
 	"math"
 	"math/bits"
 
@@ -46,8 +47,8 @@ func (f footer) encode() []byte {
 	return binary.LittleEndian.AppendUint64(b, magic)
 }
 
-// decodeFooter decodes the footer b, which starts at file offset off. It leaves two checks that
-// need other parts of the file to the Reader: that of version 1, and that of the checksum type.
+// decodeFooter decodes the footer b, which starts at file offset off. It leaves the checks that
+// need other parts of the file to the Reader; see checkFooter and checkFeatures.
 func decodeFooter(file string, b []byte, off int64) (footer, error) {
 	switch m := binary.LittleEndian.Uint64(b[footerLen-8:]); m {
 	case magic:
@@ -64,11 +65,8 @@ func decodeFooter(file string, b []byte, off int64) (footer, error) {
 	if f.version >= contextVersion && [4]byte(b[1:5]) == extendedMagic {
 		return f, f.decodeContext(file, b, off)
 	}
-	if f.version == 0 || f.version >= contextVersion {
-		if f.version <= maxVersion || isDamagedVersion(f.version) {
-			return footer{}, corrupt.Errorf(file, off, "format_version %d does not match the footer's layout", f.version)
-		}
-		return footer{}, unsupportedVersion(file, f.version)
+	if f.version == 0 || (f.version >= contextVersion && (f.version <= maxVersion || isDamagedVersion(f.version))) {
+		return footer{}, corrupt.Errorf(file, off, "format_version %d does not match the footer's layout", f.version)
 	}
 	h := b[1 : 1+footerHandles]
 	var n, m int
@@ -124,24 +122,59 @@ func (f *footer) decodeContext(file string, b []byte, off int64) error {
 	return nil
 }
 
-// checkChecksumType returns an error if the footer's checksum type is unknown or damaged. An
-// unknown type, or "none", is damaged if the metaindex has a valid checksum of another type.
-func (r *Reader) checkChecksumType(tail *block.Readahead) error {
-	if r.footer.checksum.Known() && r.footer.checksum != block.ChecksumNone {
+// checkFooter returns an error if the footer has an unknown version or checksum type, or is damaged
+// so that it turns the checksums off. No checksum protects those fields. The Reader therefore
+// believes an unusual value only if the footer also leads to a well-formed metaindex.
+func (r *Reader) checkFooter(tail *block.Readahead) error {
+	f, src := r.footer, *r.src
+	checked := f.checksum.Known() && f.checksum != block.ChecksumNone
+	if checked && f.version <= maxVersion {
 		return nil
 	}
-	src := *r.src
-	for src.Checksum = block.ChecksumCRC32C; src.Checksum.Known(); src.Checksum++ {
-		_, err := src.CompressionOf(r.footer.metaindex, tail)
+	for src.Checksum = block.ChecksumCRC32C; src.Checksum.Known() && !checked; src.Checksum++ {
+		_, err := src.CompressionOf(f.metaindex, tail)
 		if err == nil {
-			return corrupt.Errorf(src.Name, src.Size-footerLen, "footer has checksum type %d, but the table uses %v", uint8(r.footer.checksum), src.Checksum)
+			return corrupt.Errorf(src.Name, src.Size-footerLen, "footer has checksum type %d, but the table uses %v", uint8(f.checksum), src.Checksum)
 		}
 		if _, mismatch := corrupt.As(err); !mismatch {
 			return err
 		}
 	}
-	if r.footer.checksum == block.ChecksumNone {
-		return nil
+	src.Checksum = block.ChecksumNone
+	switch found, err := isMetaindex(&src, f.metaindex, tail); {
+	case err != nil:
+		return err
+	case !found:
+		return corrupt.Errorf(src.Name, src.Size-footerLen, "footer (version %d, checksum type %d) leads to no metaindex", f.version, uint8(f.checksum))
+	case f.version > maxVersion:
+		return unsupportedVersion(src.Name, f.version)
+	case !f.checksum.Known():
+		return unsupported(src.Name, "checksum type %d", uint8(f.checksum))
 	}
-	return unsupported(src.Name, "checksum type %d", uint8(r.footer.checksum))
+	return nil
+}
+
+// isMetaindex reports whether the bytes at h are a block that has an entry for the properties. It
+// returns an error only for a failed read.
+func isMetaindex(src *block.Source, h block.Handle, tail *block.Readahead) (bool, error) {
+	var own block.Readahead
+	defer own.Close()
+	if !tail.Contains(h) {
+		tail = &own
+	}
+	var scratch []byte
+	var it block.RawIter
+	data, err := src.ReadUncached(h, tail, &scratch)
+	if err == nil {
+		err = it.Init(data, src.Origin(h))
+	}
+	for err == nil && it.Next() {
+		if string(it.Key()) == metaProperties {
+			return true, nil
+		}
+	}
+	if _, damaged := corrupt.As(err); damaged || errors.Is(err, corrupt.ErrUnsupported) {
+		err = nil
+	}
+	return false, err
 }

@@ -94,7 +94,7 @@ func TestSalvageFindsOrder(t *testing.T) {
 		f, err := fs.OpenReadWrite("t.sst", vfs.Buffered)
 		require.NoError(t, err)
 		require.NoError(t, f.Truncate(int64(info.Size)-10))
-		s, err := Salvage(f, testenv.Orders...)
+		s, err := Salvage(f, nil, testenv.Orders...)
 		require.NoError(t, err)
 		require.Empty(t, s.Gaps, order.Name())
 		var got []pair

@@ -121,7 +121,7 @@ func (r *Reader) open(f vfs.File) error {
 		return err
 	}
 	r.src.Checksum, r.src.ContextBase = r.footer.checksum, r.footer.context
-	if err := r.checkChecksumType(&tail); err != nil {
+	if err := r.checkFooter(&tail); err != nil {
 		return err
 	}
 	if err := r.readMeta(&tail); err != nil {

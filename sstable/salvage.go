@@ -26,6 +26,8 @@ type Salvaged struct {
 	blocks  []block.Handle // the intact data blocks
 	entries uint64         // entries in blocks
 	last    ikey.Key       // last key in blocks; valid if entries > 0
+
+	inBounds func(ikey.Key) bool // nil while the index lists the blocks
 }
 
 // Gap is the range of user keys [Start, End). A nil bound means that the table's own bound applies.
@@ -36,9 +38,13 @@ type Gap struct{ Start, End []byte }
 // use. If the footer, the properties or the index is damaged or cut off, Salvage finds the blocks
 // by their checksums. It returns an error only for a failed read or an unsupported feature.
 //
+// A checksum does not tell a data block from a meta block, or from a block inside a value. Without
+// the index, Salvage therefore accepts a block only if inBounds is true for all of its keys. A nil
+// inBounds, for a table with unknown bounds, rules out only implausible sequence numbers.
+//
 // orders is as in ReaderOptions. Its first element, if any, applies if the properties are
 // unreadable. The entries of an ingested table may keep their sequence number 0.
-func Salvage(f vfs.File, orders ...*ikey.Order) (*Salvaged, error) {
+func Salvage(f vfs.File, inBounds func(ikey.Key) bool, orders ...*ikey.Order) (*Salvaged, error) {
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
@@ -69,6 +75,10 @@ func Salvage(f vfs.File, orders ...*ikey.Order) (*Salvaged, error) {
 		}
 	}
 	if !haveIndex {
+		s.inBounds = inBounds
+		if inBounds == nil {
+			s.inBounds = hasPlausibleSeq
+		}
 		if err := s.scanInOwnOrder(&ra, haveMeta); err != nil {
 			return nil, err
 		}
@@ -81,6 +91,10 @@ func Salvage(f vfs.File, orders ...*ikey.Order) (*Salvaged, error) {
 	}
 	return s, nil
 }
+
+// hasPlausibleSeq is false for the keys of the metaindex and of the properties, whose text reads as
+// a sequence number above 2^53.
+func hasPlausibleSeq(k ikey.Key) bool { return k.Seq() < 1<<53 }
 
 // intact converts a corruption error to false, and returns any other error.
 func intact(err error) (bool, error) {
@@ -108,7 +122,7 @@ func (s *Salvaged) readMetaindex(ra *block.Readahead) (err error) {
 		return err
 	}
 	r.src.Checksum, r.src.ContextBase = r.footer.checksum, r.footer.context
-	if err := r.checkChecksumType(ra); err != nil {
+	if err := r.checkFooter(ra); err != nil {
 		return err
 	}
 	return r.readMeta(ra)
@@ -173,6 +187,9 @@ func (s *Salvaged) addDataBlock(h block.Handle, data []byte) error {
 	last, entries := s.last.Clone(), s.entries
 	origin := s.r.src.Origin(h)
 	err := s.eachInBlock(h, data, func(k ikey.Key, _ []byte) error {
+		if s.inBounds != nil && !s.inBounds(k) {
+			return origin.Errorf("%v is outside the table's bounds", k)
+		}
 		if (entries > 0 && s.r.order.CompareKeys(last, k) >= 0) || k.Seq() == ikey.MaxSeq || k.Kind() == ikey.KindRangeDelete {
 			return origin.Errorf("%v is not the next point entry after %v", k, last)
 		}

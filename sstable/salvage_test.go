@@ -3,12 +3,15 @@ package sstable
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -43,7 +46,7 @@ func TestSalvage(t *testing.T) {
 			_, err := f.WriteAt(b, 0)
 			require.NoError(t, err)
 			require.NoError(t, f.Truncate(int64(size)))
-			s, err = Salvage(f)
+			s, err = Salvage(f, nil)
 			require.NoError(t, err, flips)
 			have := map[string]bool{}
 			require.NoError(t, s.Each(func(k ikey.Key, value []byte) error {
@@ -77,5 +80,49 @@ func TestSalvage(t *testing.T) {
 		require.True(t, len(s.Gaps) == 0 && !s.RangeDelsLost, "only the footer is damaged")
 		_, found := salvage(size, size-1, dataEnd/2)
 		require.Greater(t, found, n-perBlock, "the blocks after the damage")
+	}
+}
+
+// TestSalvageEverySector moves a sector of zeros or random bytes across the end of a table.
+// The damage must never pass for an unknown feature, and costs only the blocks it hits.
+func TestSalvageEverySector(t *testing.T) {
+	const n, sector = 60, 512
+	rng := rand.NewChaCha8([32]byte{})
+	key := func(i int) []byte { return fmt.Appendf(nil, "account:%04d", i) }
+	for _, opts := range []WriterOptions{{BitsPerKey: 10}, {Compression: block.Snappy}, {BitsPerKey: 10, PartitionSize: 40}} {
+		mem := vfs.NewMem()
+		f, err := mem.Create("table", vfs.Buffered)
+		require.NoError(t, err)
+		opts.BlockSize = 256
+		w := NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), opts)
+		for i := range n {
+			require.NoError(t, w.Add(ikey.Make(key(i), 9, ikey.KindSet), key(i)))
+		}
+		info, err := w.Finish()
+		require.NoError(t, err)
+		whole, err := vfs.ReadFile(mem, "table", 1<<20)
+		require.NoError(t, err)
+		dataEnd := int(info.Properties.DataSize)
+		for at := max(0, dataEnd-sector); at < len(whole); at += testenv.Size(3, 1, 1) {
+			b := bytes.Clone(whole)
+			part := b[at:min(at+sector, len(b))]
+			for _, fill := range []func(){func() { clear(part) }, func() { _, _ = rng.Read(part) }} {
+				fill()
+				r, err := Open(&bytesFile{data: b}, ReaderOptions{})
+				require.NotErrorIs(t, err, corrupt.ErrUnsupported, "sector at %d", at)
+				if err == nil {
+					require.NoError(t, r.Close())
+				}
+				s, err := Salvage(&bytesFile{data: b}, nil)
+				require.NoError(t, err, "sector at %d", at)
+				found := 0
+				require.NoError(t, s.Each(func(k ikey.Key, value []byte) error {
+					found++
+					require.Equal(t, k.User, value, "sector at %d", at)
+					return nil
+				}))
+				require.True(t, found == n || (at < dataEnd && len(s.Gaps) > 0), "sector at %d leaves %d keys", at, found)
+			}
+		}
 	}
 }
