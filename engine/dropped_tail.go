@@ -17,10 +17,11 @@ import (
 // read-only open also sees one if a running writer has written only part of a record. A power
 // failure can leave one in CAMBIUM-BACKLOG too, whose Offset is always 0.
 //
-// Damage to the last fsync before a crash looks the same, so the tail of a WAL segment or manifest
-// may have held acknowledged writes. Before Open discards one, it durably creates the empty file
-// CAMBIUM-DROPPED-TAIL. An application that has replicas should restore the latest writes from
-// them, and then delete that file. The engine never reads it.
+// A power failure during a write can look like damage to the last fsync. Unless it is Unfinished,
+// the tail of a WAL segment or manifest may therefore have held acknowledged writes. Before Open
+// discards such a tail, it durably creates the empty file CAMBIUM-DROPPED-TAIL. An application that
+// has replicas should restore the latest writes from them, and then delete that file. The engine
+// never reads it.
 //
 // After a clean Close, the same damage is ErrCorruption instead. Preallocated zeros and the old
 // contents of a recycled segment are not a dropped tail.
@@ -37,6 +38,9 @@ type DroppedTail struct {
 	// deletes that file. KeptAs is empty for a read-only database. On a full disk, the file may
 	// hold only the segment's blocks from Offset on.
 	KeptAs string
+	// Unfinished means that the tail is the undamaged start of one record, as a kill leaves it.
+	// That record was never synced, given that a synced sector does not read as never written.
+	Unfinished bool
 }
 
 // String describes the tail in one line.
@@ -64,7 +68,10 @@ func (db *DB) dropTail(torn *record.TornError) {
 	if torn == nil {
 		return
 	}
-	t := DroppedTail{File: path.Base(torn.File), Offset: torn.Offset, Bytes: torn.End - torn.Offset, Reason: torn.Reason, IntactRecords: torn.Intact}
+	t := DroppedTail{
+		File: path.Base(torn.File), Offset: torn.Offset, Bytes: torn.End - torn.Offset, Reason: torn.Reason,
+		IntactRecords: torn.Intact, Unfinished: torn.Unfinished,
+	}
 	db.droppedTails = append(db.droppedTails, t)
 	db.log.Warn("ignoring a torn tail, which is normal after a crash",
 		"file", t.File, "offset", t.Offset, "bytes", t.Bytes, "intact_records", t.IntactRecords, "reason", t.Reason)
@@ -77,6 +84,9 @@ func (db *DB) dropTail(torn *record.TornError) {
 func (db *DB) recordDroppedTails(kept *keptWAL) error {
 	for i := range db.droppedTails {
 		t := &db.droppedTails[i]
+		if t.Unfinished {
+			continue
+		}
 		if t.File != filename.Base(filename.Backlog, 0) {
 			if err := db.markDroppedTail(); err != nil {
 				return err

@@ -2,6 +2,7 @@ package wal
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -53,11 +54,12 @@ func crashAfterWrite(t *testing.T, recycled bool, earlier int, size func(at int)
 }
 
 // requireNoticed puts damage at the offset at of the write, reads the segment and undoes the
-// damage. The reader must return all records or an error.
+// damage. The reader must return all records, or an error that a kill cannot cause.
 func (w *lastWrite) requireNoticed(t *testing.T, at int, damage []byte) {
 	_, err := w.file.WriteAt(damage, w.offset+int64(at))
 	require.NoError(t, err)
-	if recs, err := readSegment(t, w.fs, 9); err == io.EOF && len(recs) != w.records {
+	recs, err := readSegment(t, w.fs, 9)
+	if torn, ok := errors.AsType[*TornError](err); (err == io.EOF && len(recs) != w.records) || (ok && torn.Unfinished) {
 		t.Fatalf("%d bytes of damage at offset %d, starting with %#02x, lose a record unnoticed", len(damage), at, damage[0])
 	}
 	_, err = w.file.WriteAt(w.contents[at:at+len(damage)], w.offset+int64(at))
@@ -75,6 +77,7 @@ func TestDamageToLastWriteIsNoticed(t *testing.T) {
 		{"first write, padded", 0, func(int) int { return 600 }},
 		{"one full page", 1, func(at int) int { return sizeForGap(at, 0) }},
 		{"two full pages", 1, func(at int) int { return sizeForGap(at, 0) + fragmentCapacity(0) }},
+		{"three pages, padded", 1, func(at int) int { return sizeForGap(at, 0) + fragmentCapacity(0) + 600 }},
 	} {
 		for _, recycled := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, recycled=%v", tc.name, recycled), func(t *testing.T) {
@@ -96,7 +99,7 @@ func TestDamageToLastWriteIsNoticed(t *testing.T) {
 				for at := 0; at < len(w.contents); at += minPage {
 					for _, n := range []int{7, 11, 512, minPage} {
 						w.requireNoticed(t, at, noise[:n])
-						if neverWritten := at == 0 && len(bytes.TrimRight(w.contents, "\x00")) <= n; !neverWritten {
+						if neverWritten := len(bytes.TrimRight(w.contents[at:], "\x00")) <= n; !neverWritten {
 							w.requireNoticed(t, at, make([]byte, n))
 						}
 					}

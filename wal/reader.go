@@ -126,7 +126,8 @@ func (r *Reader) classify(err error) error {
 	if tail.Intact, err = r.scanRest(); err != nil {
 		return err
 	}
-	tail.End = max(tail.End, r.rec.Extent())
+	tail.ExtendTo(r.rec.Extent())
+	tail.Unfinished = tail.Unfinished && tail.Intact == 0
 	switch {
 	case tail.Offset < r.synced:
 		return corrupt.Errorf(r.name, tail.Offset, "%s, but everything below %#x had been synced", tail.Reason, r.synced)

@@ -104,6 +104,8 @@ func TestDamagedTail(t *testing.T) {
 		c.eventually("n2 waits for n1", func() bool {
 			return c.problem("n2", health.Rebuilding) == "waiting for n1, to rebuild from other replicas"
 		})
+		_, err := c.nodes["n2"].server.Handler.Read(t.Context(), &core.ReadRequest{Key: []byte("lock")})
+		require.ErrorContains(t, err, "waiting for n1")
 		require.False(t, c.nodes["n2"].server.Recovery.State().CanVote())
 		require.False(t, c.nodes["n2"].server.Recovery.State().HasRecords())
 	}

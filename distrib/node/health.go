@@ -79,8 +79,8 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	}
 	if lost := s.Repairer.LostRanges(); lost > 0 {
 		add(health.RangesLost, "the node may have lost data, and %d ranges have too few other replicas to rebuild from", lost)
-	} else if awaited := s.Repairer.AwaitedOwners(); len(awaited) > 0 {
-		add(health.Rebuilding, "waiting for %s, to rebuild from other replicas", strings.Join(awaited, ", "))
+	} else if awaited := s.Repairer.AwaitedOwners(); awaited != "" {
+		add(health.Rebuilding, "waiting for %s, to rebuild from other replicas", awaited)
 	} else if !s.Recovery.State().HasRecords() {
 		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
 	} else if !s.Rebuilt() {

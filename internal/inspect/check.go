@@ -97,6 +97,7 @@ type DroppedTail struct {
 	Reason        string `json:"reason"`
 	IntactRecords int    `json:"intact_records"`
 	KeptAs        string `json:"kept_as,omitempty"`
+	Unfinished    bool   `json:"unfinished,omitempty"`
 }
 
 func droppedTails(tails []engine.DroppedTail) (out []DroppedTail) {

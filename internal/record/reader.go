@@ -20,11 +20,22 @@ type TornError struct {
 	End    int64 // end of the last byte that is recognizably part of a record
 	Intact int   // number of intact records after the damage; set only by package wal
 	Reason string
+	// Unfinished means that the record has no sign of damage. It stops at a page boundary, and a
+	// clean end follows. A kill leaves only such tears, because the kernel writes whole pages.
+	Unfinished bool
 }
 
 // Error returns a message of the form "FILE: torn record at 0xOFFSET: reason".
 func (e *TornError) Error() string {
 	return fmt.Sprintf("%s: torn record at %#x: %s", e.File, e.Offset, e.Reason)
+}
+
+// ExtendTo records that an intact fragment ends at the offset end. If that is past e.End, the
+// record has a gap, and so is not merely unfinished.
+func (e *TornError) ExtendTo(end int64) {
+	if end > e.End {
+		e.End, e.Unfinished = end, false
+	}
 }
 
 // UnsupportedError reports a file that uses a RocksDB feature that the Reader does not support.
@@ -115,7 +126,7 @@ func (r *Reader) classifyEnd(torn *TornError) error {
 	case found:
 		return corrupt.Errorf(r.name, bad, "%s, but an intact record follows at %#x", reason, r.blockOffset+int64(r.pos))
 	case torn != nil:
-		torn.End = max(torn.End, r.extent)
+		torn.ExtendTo(r.extent)
 		return torn
 	}
 	return io.EOF
@@ -195,17 +206,34 @@ func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started
 		r.pos += f.size
 	}
 	if s == fragmentEOF || s == fragmentStale || s == fragmentZero {
-		if started {
-			return r.torn(start, "the record is cut off at %#x by %s", at, s)
+		if !started {
+			return io.EOF
 		}
-		return io.EOF
+		err := r.torn(start, "the record is cut off at %#x by %s", at, s)
+		err.Unfinished = at%pageSize == 0
+		return err
 	}
 	err := r.torn(at, "%s", f.problem)
 	if started {
 		err = r.torn(start, "invalid fragment at %#x: %s", at, f.problem)
 	}
 	err.End = at + int64(min(max(f.size, RecyclableHeaderLen), len(r.block)-r.pos))
+	err.Unfinished = r.endsInside(f)
 	return err
+}
+
+// endsInside reports whether the invalid fragment f is the start of an interrupted append. That
+// applies only to the legacy format, because the WAL's recyclable fragments do not cross pages.
+func (r *Reader) endsInside(f fragment) bool {
+	if r.sawRecyclable || f.recyclable() || len(r.block) == BlockSize || len(r.block)%pageSize != 0 {
+		return false
+	}
+	b := r.block[r.pos:]
+	if len(b) < legacyHeaderLen {
+		return true
+	}
+	onlyLengthIsWrong := binary.LittleEndian.Uint32(b) == checksum(b[6:])
+	return f.size > len(b) && r.pos+f.size <= BlockSize && !onlyLengthIsWrong
 }
 
 func (r *Reader) torn(at int64, format string, args ...any) *TornError {

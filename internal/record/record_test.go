@@ -406,3 +406,26 @@ func FuzzReader(f *testing.F) {
 		t.Fatal("Resync does not advance")
 	})
 }
+
+// A file that ends at a page boundary could be the result of a kill, but not with a flipped bit.
+func TestFlippedBitIsNeverUnfinished(t *testing.T) {
+	isUnfinished := func(file []byte) bool {
+		r := NewReader(bytes.NewReader(file), "f", 0)
+		for {
+			if _, err := r.Next(); err != nil {
+				torn, ok := errors.AsType[*TornError](err)
+				return ok && torn.Unfinished
+			}
+		}
+	}
+	file := AppendRecord(nil, 0, 0, false, make([]byte, 100))
+	start := len(file)
+	file = AppendRecord(file, start, 0, false, bytes.Repeat([]byte{'x'}, 2*pageSize-start-legacyHeaderLen))
+	require.True(t, isUnfinished(file[:pageSize]))
+	require.False(t, isUnfinished(file[:pageSize+1]))
+	for bit := range 8 * (start + 2*legacyHeaderLen) {
+		damaged := bytes.Clone(file)
+		damaged[bit/8] ^= 1 << (bit % 8)
+		require.False(t, isUnfinished(damaged), "bit %d", bit)
+	}
+}

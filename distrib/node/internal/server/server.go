@@ -302,7 +302,7 @@ func (s *Server) connectComponents() (err error) {
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
 		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: s.busy,
 		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.Repairer.SalvageKeys, AcceptDelegation: s.Repairer.AcceptDelegation,
-		Restoring: func() bool { return s.topology().Restoring() != nil },
+		Restoring: func() bool { return s.topology().Restoring() != nil }, AwaitedOwners: s.Repairer.AwaitedOwners,
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,

@@ -43,6 +43,8 @@ type Handler struct {
 	CanAcceptWrites func() error
 	// Busy, if set, reports whether the node is serving clients. See core.Page.Busy.
 	Busy func() bool
+	// AwaitedOwners, if set, names the nodes for which the rebuild is waiting, or returns "".
+	AwaitedOwners func() string
 	// Restoring, if set, reports whether a restore is filling the empty cluster. Pages then consist
 	// of sorted new keys.
 	Restoring func() bool
@@ -144,12 +146,22 @@ func (h *Handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error {
 	state := h.Recovery.State()
 	if !state.HasRecords() && !allowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild) {
-		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads yet: %w", h.Name, core.ErrRefused)
+		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads %s: %w", h.Name, h.rebuildEnd(), core.ErrRefused)
 	}
 	if q == core.AcceptorRequired && !state.HasRegisters() {
 		return replica.ErrRegisterRebuilding
 	}
 	return nil
+}
+
+// rebuildEnd describes how long the rebuild will last, for errors.
+func (h *Handler) rebuildEnd() string {
+	if h.AwaitedOwners != nil {
+		if names := h.AwaitedOwners(); names != "" {
+			return "while it is waiting for " + names
+		}
+	}
+	return "yet"
 }
 
 // RangeHashes implements transport.Handler.

@@ -129,7 +129,7 @@ var kinds = map[Kind]struct {
 	CorruptionHealed: {Notice, scopeNone,
 		"check the disk, and then delete DIR/data/quarantine; this notice stays until the node restarts" + runbook("corrupt-file")},
 	TailDropped: {Notice, scopeNone,
-		"this is normal after a power failure or a kill during a write; otherwise check the disk" + runbook("restarting-nodes")},
+		"this is normal after a power failure; otherwise check the disk" + runbook("restarting-nodes")},
 	MixedVersions:      {Notice, scopeNone, "finish the upgrade or the rollback, one node at a time" + runbook("upgrade")},
 	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
 	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},

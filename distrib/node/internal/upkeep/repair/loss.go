@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -60,17 +61,28 @@ func (s *Repairer) canRebuildRecords(ctx context.Context, assume recovery.Holdin
 	return !slices.ContainsFunc(segments, func(g ring.Segment) bool { return y.Damage(s.remaining(g.Nodes), assume) == recovery.AllLost })
 }
 
-// AwaitedOwners returns the names of the nodes that are down and that the rebuild needs.
-func (s *Repairer) AwaitedOwners() (names []string) {
-	if s.state().Holding() == recovery.Complete {
-		return nil
-	}
-	for _, id := range s.ownersOf(s.ownSegments()) {
-		if s.opts.Liveness(id) == core.Down {
-			names = append(names, s.opts.NameOf(id))
+// AwaitedOwners names the nodes that are down and that the rebuild needs, or returns "". The result
+// is that of the rebuild's latest attempt.
+func (s *Repairer) AwaitedOwners() string {
+	names, _ := s.awaited.Load().(string)
+	return names
+}
+
+// updateAwaitedOwners computes the result of AwaitedOwners, and logs a change.
+func (s *Repairer) updateAwaitedOwners() {
+	var down []string
+	if s.state().Holding() != recovery.Complete {
+		for _, id := range s.ownersOf(s.ownSegments()) {
+			if s.opts.Liveness(id) == core.Down {
+				down = append(down, s.opts.NameOf(id))
+			}
 		}
 	}
-	return names
+	names := strings.Join(down, ", ")
+	if s.awaited.Swap(names) != names && names != "" {
+		s.opts.Logger.Warn("the rebuild is waiting for "+names+"; start the nodes that are down, "+
+			"or run kvctl cluster recover --lost NODE for one that is gone for good", "dropped_tail", s.state().Holding() == recovery.Unverified)
+	}
 }
 
 // CanRemoveDead returns an error if the rebuild of any node needs one of the dead nodes. A change

@@ -29,6 +29,7 @@ var wholeRing = ring.Span{Last: math.MaxUint64}
 func (s *Repairer) repairLoop(ctx context.Context) {
 	const fastAttempts = 50
 	for attempts := 0; ; attempts++ {
+		s.updateAwaitedOwners()
 		s.checkLoss(ctx) // on this goroutine, so that no rebuild ends while it salvages data
 		wait := tick
 		if mode := s.state().Rebuild; mode != recovery.RebuildNone {

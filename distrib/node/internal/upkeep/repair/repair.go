@@ -116,6 +116,7 @@ type Repairer struct {
 	passFailure atomic.Pointer[error] // the latest error in the current call of repairDirty
 
 	lostRanges   atomic.Int64
+	awaited      atomic.Value // a string; see AwaitedOwners
 	registerCopy registerCopy
 	healer       healer
 }
