@@ -245,12 +245,12 @@ func addrsOf(list []core.Member) []string {
 // reportUnseen tells the failure detector about the nodes that have neither gossiped nor answered
 // their last Hello. Gossip does not probe a node that has been down since before this node started.
 // Without client requests to it, that node would count as up, and healing and rebuilds would wait
-// for it.
+// for it. A node whose address this node has taken over is never called, and counts as silent.
 func (s *Server) reportUnseen(unseen []core.Member, called []string, replies []*helloReply) {
 	silent := map[uint64]bool{}
 	for _, m := range unseen {
 		answered := slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name })
-		if !answered && (s.peerSync.silent[m.ID] || slices.Contains(called, m.Addr)) {
+		if !answered && (s.peerSync.silent[m.ID] || slices.Contains(called, m.Addr) || m.Addr == s.Self().Addr) {
 			silent[m.ID] = true
 			s.Gossip.Observe(m.ID, core.ErrRefused)
 		}

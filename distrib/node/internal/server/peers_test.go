@@ -90,6 +90,15 @@ func TestContactsAreBoundedAndRotate(t *testing.T) {
 	require.Equal(t, down, c.reported, "a silent node is reported even when it is not called")
 }
 
+func TestNodeAtOwnAddressIsReported(t *testing.T) {
+	c, s := newLargeCluster(t, 30)
+	self := s.Self()
+	self.Addr = "n30:1"
+	s.self.Store(&self)
+	s.contactPeers(t.Context(), s.View(), 0)
+	require.Equal(t, []uint64{30}, c.reported)
+}
+
 func TestStartContactsMoveOn(t *testing.T) {
 	_, s := newLargeCluster(t)
 	require.Len(t, s.startAddrs(s.View(), 0), startContacts)
