@@ -20,22 +20,11 @@ type Reader struct {
 	Err  error
 }
 
-type malformedError string
-
-func (e malformedError) Error() string { return string(e) }
-
-// IsMalformed reports whether err wraps the error of a Reader. Unlike an I/O error, it concerns
-// only one input, and a retry fails too.
-func IsMalformed(err error) bool {
-	_, ok := errors.AsType[malformedError](err)
-	return ok
-}
-
 // Fail records an error with the given message, unless there already is one, and discards the rest
 // of the input.
 func (r *Reader) Fail(message string) {
 	if r.Err == nil {
-		r.Err = malformedError(message)
+		r.Err = errors.New(message)
 	}
 	r.Rest = nil
 }

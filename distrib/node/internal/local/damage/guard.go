@@ -48,6 +48,8 @@ type Guard struct {
 	// cancelBackfill keeps a suspension from waiting for the compactions that Backfill waits for.
 	cancelBackfill atomic.Pointer[context.CancelFunc]
 
+	undecodable reports
+
 	metaMu sync.Mutex        // guards meta
 	meta   map[string][]byte // the entries of core.SpaceMeta; see meta.go
 }
@@ -57,6 +59,7 @@ type Guard struct {
 func NewGuard(store Store, s sched.Scheduler) *Guard {
 	g := &Guard{store: store, sched: sched.OrSystem(s), meta: map[string][]byte{}}
 	g.lost.Store(&Lost{})
+	g.undecodable.causes = map[string]error{}
 	return g
 }
 

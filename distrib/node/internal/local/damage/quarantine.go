@@ -42,11 +42,29 @@ type Salvager interface {
 
 var lostKey = append([]byte{byte(core.SpaceMeta)}, "lost"...)
 
-// Found reports whether the store has corruption that Quarantine has not removed yet.
-func (g *Guard) Found() bool {
-	s, ok := g.store.(Salvager)
-	return ok && (s.Damaged() || g.suspended.Load())
+// noSalvager is the Salvager of a Store that detects no corruption.
+type noSalvager struct{}
+
+func (noSalvager) Verify(context.Context, ScrubPosition, func(ScrubPosition)) error { return nil }
+func (noSalvager) Damaged() bool                                                    { return false }
+func (noSalvager) Salvage(context.Context, func() error) ([]KeyRange, error)        { return nil, nil }
+func (noSalvager) Acknowledge() error                                               { return nil }
+
+func (g *Guard) salvager() Salvager {
+	if s, ok := g.store.(Salvager); ok {
+		return s
+	}
+	return noSalvager{}
 }
+
+// Found reports whether the store has damage that Quarantine has not handled yet.
+func (g *Guard) Found() bool {
+	undecodable, _ := g.Undecodable()
+	return undecodable > 0 || g.HasCorruptFiles()
+}
+
+// HasCorruptFiles is like Found, but ignores undecodable entries.
+func (g *Guard) HasCorruptFiles() bool { return g.salvager().Damaged() || g.suspended.Load() }
 
 // Suspended reports whether Quarantine is changing the store, or has failed at that.
 func (g *Guard) Suspended() bool { return g.suspended.Load() }
@@ -76,7 +94,7 @@ func (g *Guard) open(ctx context.Context) error {
 			return err
 		}
 	}
-	ranges, err := g.store.(Salvager).Salvage(ctx, func() error { return nil })
+	ranges, err := g.salvager().Salvage(ctx, func() error { return nil })
 	if err != nil {
 		return err
 	}
@@ -99,7 +117,7 @@ func (g *Guard) open(ctx context.Context) error {
 	if overlaps(ranges, core.SpaceMeta) { // the dirty slots have no copy
 		lost.addHints(ring.Span{Last: math.MaxUint64})
 	}
-	if err := g.record(lost, ranges); err != nil {
+	if err := g.record(lost, ranges, nil); err != nil {
 		return err
 	}
 	return g.load()
@@ -154,7 +172,7 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 // All use of the Guard as a Store fails from the first change of the store until Quarantine has
 // succeeded.
 func (g *Guard) Quarantine(ctx context.Context, reload func() error, distrust ...Span) error {
-	ranges, err := g.store.(Salvager).Salvage(ctx, func() error { return g.suspend(ctx) })
+	ranges, err := g.salvager().Salvage(ctx, func() error { return g.suspend(ctx) })
 	if err == nil {
 		err = g.suspend(ctx)
 	}
@@ -165,8 +183,11 @@ func (g *Guard) Quarantine(ctx context.Context, reload func() error, distrust ..
 		lower, upper := s.Bounds(core.DataPrefix())
 		ranges = append(ranges, KeyRange{lower, upper})
 	}
-	err = g.record(g.Lost(), ranges)
+	reported := g.undecodable.keys()
+	entries, deletions := undecodableRanges(reported)
+	err = g.record(g.Lost(), append(ranges, entries...), deletions)
 	if err == nil {
+		g.undecodable.remove(reported, g.Lost())
 		err = reload()
 	}
 	g.suspended.Store(err != nil)
@@ -188,9 +209,9 @@ func (g *Guard) suspend(ctx context.Context) error {
 	return nil
 }
 
-// record adds the result of a salvage to lost, and stores it. The store reports the same ranges
-// again until the last step, so a crash only repeats the work.
-func (g *Guard) record(lost Lost, ranges []KeyRange) error {
+// record adds the result of a salvage to lost, and stores it together with deletions. The store
+// reports the same ranges again until the last step, so a crash only repeats the work.
+func (g *Guard) record(lost Lost, ranges []KeyRange, deletions []core.Op) error {
 	if !mutants.Enabled(mutants.TrustSalvagedRanges) {
 		lost.add(ranges)
 	}
@@ -213,14 +234,14 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 	if err != nil {
 		return err
 	}
-	if err := g.setLost(lost, slices.Concat(ops, unindex, enclosingDigests(keysIn(core.SpaceData, ranges)))); err != nil {
+	if err := g.setLost(lost, slices.Concat(ops, deletions, unindex, enclosingDigests(keysIn(core.SpaceData, ranges)))); err != nil {
 		return err
 	}
 	// A dropped tail does not undo Acknowledge, so the writes above must not be in the last fsync.
 	if err := g.setLost(lost, nil); err != nil {
 		return err
 	}
-	return g.store.(Salvager).Acknowledge()
+	return g.salvager().Acknowledge()
 }
 
 // discarded returns the hints, digests and deadlines that damage to ranges makes unusable. The

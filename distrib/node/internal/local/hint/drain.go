@@ -18,9 +18,9 @@ import (
 // therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
 // keys to leave for a later drain.
 //
-// Drain skips the keys that fail Options.CheckDelivery, and returns the first such error at the
-// end. It stops at any other error, or when ctx is done. A later call continues with the remaining
-// hints. Only one drain per target runs at a time.
+// Drain skips the keys that fail Options.CheckDelivery or that send refuses as damaged, and returns
+// the first such error at the end. It stops at any other error, or when ctx is done. A later call
+// continues with the remaining hints. Only one drain per target runs at a time.
 func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
 	t := h.ref(id)
 	defer h.unref(t)
@@ -74,7 +74,8 @@ type drainer struct {
 	send   func([]core.PageEntry) error
 
 	cursor  core.KeysRequest // selects the next page
-	blocked error            // the first error of Options.CheckDelivery
+	blocked error            // the first error for a key that the drain has skipped
+	damaged int              // the number of keys that a recipient has refused as damaged
 }
 
 func (d *drainer) seek(token uint64) {
@@ -119,9 +120,35 @@ func (d *drainer) deliverPage() (core.Page, error) {
 	if err != nil || len(page.Entries) == 0 {
 		return page, err
 	}
-	if err := d.send(page.Entries); err != nil {
-		return page, err
+	err = d.deliver(page.Entries)
+	if errors.Is(err, core.ErrDamaged) {
+		page.Entries, err = d.deliverAroundDamage(page.Entries)
 	}
-	d.target.stats.delivered.Add(int64(len(page.Entries)))
-	return page, d.target.RemovePage(page.Entries)
+	return page, err
+}
+
+// deliver sends hints, and then deletes them.
+func (d *drainer) deliver(entries []core.PageEntry) error {
+	if err := d.send(entries); err != nil {
+		return err
+	}
+	d.target.stats.delivered.Add(int64(len(entries)))
+	return d.target.RemovePage(entries)
+}
+
+// deliverAroundDamage delivers hints one by one, and returns those that the recipient took. It
+// gives up once the drain has met more damaged keys than fit in a page.
+func (d *drainer) deliverAroundDamage(entries []core.PageEntry) (sent []core.PageEntry, _ error) {
+	for i := range entries {
+		switch err := d.deliver(entries[i : i+1]); {
+		case err == nil:
+			sent = append(sent, entries[i])
+		case !errors.Is(err, core.ErrDamaged) || d.damaged == drainKeys:
+			return nil, err
+		default:
+			d.blocked = cmp.Or(d.blocked, err)
+			d.damaged++
+		}
+	}
+	return sent, nil
 }

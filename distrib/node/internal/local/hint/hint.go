@@ -114,7 +114,7 @@ func Open(opts Options) (*Hints, error) {
 	}
 	h := &Hints{opts: opts, targets: map[uint64]*target{}}
 	end := []byte{byte(core.SpaceHint) + 1}
-	for from := []byte{byte(core.SpaceHint)}; from != nil; {
+	for from := core.HintPrefix(1); from != nil; {
 		id, err := firstTarget(opts.Store, from, end)
 		if err != nil || id == 0 {
 			return h, err
@@ -146,7 +146,7 @@ func (h *Hints) Reload(unguarded core.Store) error {
 		defer h.unref(t)
 		t.AwaitWrites()
 		bytes := int64(0)
-		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target)})
+		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target), SkipUndecodable: func([]byte) {}})
 		if err := stored.Scan(0, math.MaxUint64, func(key []byte, head core.Head) error {
 			bytes += t.SizeOf(key, head)
 			return nil
@@ -163,8 +163,8 @@ func (h *Hints) Reload(unguarded core.Store) error {
 func firstTarget(s core.Store, from, end []byte) (id uint64, err error) {
 	found := errors.New("found")
 	err = s.Scan(from, end, func(key, _ []byte) error {
-		if len(key) < 9 {
-			return fmt.Errorf("malformed hint key %x in the store: shorter than 9 bytes", key)
+		if len(key) < 9 { // a damaged key, which no target reads
+			return nil
 		}
 		id = binary.BigEndian.Uint64(key[1:])
 		return found

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -340,4 +341,20 @@ func TestOrphansDoNotFailDrain(t *testing.T) {
 	dropped = true
 	require.Empty(t, drain(t, h, 3))
 	require.NoError(t, h.Scan(3, func([]byte) error { return errors.New("a hint is left") }))
+}
+
+func TestDamagedKeyDelaysOnlyItsHint(t *testing.T) {
+	h := open(t, storetest.NewMem(), 0)
+	for i := range 2 * drainKeys {
+		put(t, h, 3, fmt.Sprint(i), "v")
+	}
+	sent, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
+		if slices.ContainsFunc(page, func(k core.PageEntry) bool { return string(k.Key) == "7" }) {
+			return core.ErrDamaged
+		}
+		return nil
+	})
+	require.ErrorIs(t, err, core.ErrDamaged)
+	require.Equal(t, 2*drainKeys-1, sent)
+	require.Equal(t, map[string]string{"7": "v"}, drain(t, h, 3))
 }

@@ -62,7 +62,7 @@ func (r *Replica) acceptorStatus(q *core.ReadRequest, h *core.Head) (status core
 	var state register.State
 	inlinedSince := false
 	if h.Register != nil {
-		state, err = register.DecodeState(h.Register)
+		state, err = r.decodeInline(q.Key, h)
 	} else {
 		state, inlinedSince, err = r.readSeparate(q.Key)
 	}

@@ -271,10 +271,13 @@ func (b *backfill) findStored() ([]bool, error) {
 				return errMergeIsCheaper
 			}
 			_, key, _, err := core.ParseKey(prefix, storeKey)
+			if err != nil {
+				return b.undecodable(storeKey, err)
+			}
 			if i, ok := b.index[string(key)]; ok {
 				stored[i] = true
 			}
-			return err
+			return nil
 		}); err != nil {
 			return nil, err
 		}

@@ -15,7 +15,7 @@ func (r *Replica) ballots(key []byte) (register.State, error) {
 	if inline {
 		var h core.Head
 		if h, err = r.readVersions(key); err == nil && h.Register != nil {
-			s, err = register.DecodeState(h.Register)
+			s, err = r.decodeInline(key, &h)
 		}
 	}
 	if err != nil {

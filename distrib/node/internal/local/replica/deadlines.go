@@ -119,7 +119,7 @@ func (r *Replica) scanDue(prefix []byte, q queue, millis int64, visit func(page 
 		var page []dueKey
 		err := r.opts.Store.Scan(lower, upper, func(k, _ []byte) error {
 			if len(k) <= header {
-				return fmt.Errorf("store key %x is not a valid entry of the index of deadlines", k)
+				return r.undecodable(k, fmt.Errorf("store key %x is not a valid entry of the index of deadlines", k))
 			}
 			page = append(page, dueKey{key: bytes.Clone(k[header:]), deadline: deadline{q, int64(binary.BigEndian.Uint64(k[header-8:]))}})
 			if len(page) == duePageKeys {
@@ -269,9 +269,9 @@ func (r *Replica) indexRange(first, last uint64, pace func(bytes int) error) err
 	}
 	if err := r.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
 		if h.Register != nil {
-			s, err := register.DecodeState(h.Register)
+			s, err := r.decodeInline(key, &h)
 			if err != nil {
-				return fmt.Errorf("decode register state of %q: %w", key, err)
+				return err
 			}
 			s.Value.Record = h.Record
 			if err := add(core.RegisterPrefix(), key, deadlineOfRegister(&s), len(h.Register)); err != nil {

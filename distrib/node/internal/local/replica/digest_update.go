@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -14,8 +13,7 @@ const scanOverheadBytes = 4 << 10
 
 // UpdateDigests computes the unknown digests and splits the oversized ones. From its first call on,
 // writes maintain digests. It returns immediately if there is nothing to do. If it has to skip a
-// range, it updates the others and returns core.ErrDamaged or the decoding error. LoadDigests must
-// have succeeded.
+// range, it updates the others and returns core.ErrDamaged. LoadDigests must have succeeded.
 //
 // UpdateDigests calls pace with the size of each scan. pace may block, and its error ends the call.
 func (r *Replica) UpdateDigests(pace func(bytes int) error) error {
@@ -55,7 +53,7 @@ func (r *Replica) updateSubtree(n *digestNode, pace func(bytes int) error) error
 	}
 	children := n.children.Load()
 	for i := 0; children != nil && i < len(children); i++ {
-		if err := r.updateSubtree(&children[i], pace); errors.Is(err, core.ErrDamaged) || decode.IsMalformed(err) {
+		if err := r.updateSubtree(&children[i], pace); errors.Is(err, core.ErrDamaged) {
 			failed = err
 		} else if err != nil {
 			return err

@@ -3,7 +3,6 @@ package replica
 import (
 	"bytes"
 	"errors"
-	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -42,7 +41,7 @@ func (k *keyState) covered() [4]uint64 {
 
 // load returns the state of key. The caller must hold the key's lock.
 func (r *Replica) load(key []byte) (k keyState, err error) {
-	h, err := r.readHead(r.headKey(key))
+	h, err := r.readHead(key)
 	if err != nil {
 		return k, err
 	}
@@ -72,7 +71,7 @@ func (r *Replica) Register(key []byte) (register.State, error) {
 // SharesLargeValue reports whether an eventual write of key would have to copy a separately stored
 // value for the key's register.
 func (r *Replica) SharesLargeValue(key []byte) bool {
-	h, _ := r.readHead(r.headKey(key)) // the write reports the error
+	h, _ := r.readHead(key) // the write reports the error
 	return h.Register != nil && len(h.External) > 0
 }
 
@@ -82,13 +81,13 @@ func (r *Replica) registerOf(key []byte, h *core.Head) (s register.State, err er
 		s, _, err = r.readSeparate(key)
 		return s, err
 	}
-	if s, err = register.DecodeState(h.Register); err != nil {
+	if s, err = r.decodeInline(key, h); err != nil {
 		return s, err
 	}
 	s.Value.Record = h.Record
 	if len(h.External) > 0 {
 		s.Value.Record = append(core.Record{}, h.Record...)
-		err = r.loadValues(r.headKey(key), h, s.Value.Record)
+		err = r.loadValues(key, h, s.Value.Record)
 	}
 	return s, err
 }
@@ -107,7 +106,7 @@ func (r *Replica) readSeparate(key []byte) (s register.State, inline bool, err e
 	case err != nil || len(b) == 0:
 		return s, err == nil, err
 	}
-	s, err = register.DecodeState(b)
+	s, err = r.decodeSeparate(key, b)
 	r.countLoaded(s.Value.Record)
 	return s, false, err
 }
@@ -121,16 +120,15 @@ func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key,
 func (r *Replica) scanSeparateIn(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
 	prefix := core.RegisterPrefix()
 	lower, upper := span.Bounds(prefix)
-	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
-		token, key, _, err := core.ParseKey(prefix, k)
-		if err != nil || len(v) == 0 {
+	return r.scanEntries(r.opts.Store.Scan, prefix, lower, upper, func(token uint64, key, encoded []byte) error {
+		if len(encoded) == 0 {
+			return nil
+		}
+		s, err := r.decodeSeparate(key, encoded)
+		if err != nil {
 			return err
 		}
-		s, err := register.DecodeState(v)
-		if err != nil {
-			return fmt.Errorf("decode register state of %q: %w", key, err)
-		}
-		return visit(token, key, v, &s)
+		return visit(token, key, encoded, &s)
 	})
 }
 
@@ -154,7 +152,7 @@ func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) error
 // not changed.
 func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
 	head := r.headKey(key)
-	inline, err := r.canInline(head, &next)
+	inline, err := r.canInline(key, &next)
 	if err != nil {
 		return err
 	}
@@ -215,7 +213,7 @@ func (c *batch) putSeparate(key []byte, s *register.State) {
 
 // canInline reports whether the register of k has accepted exactly the record of k. Equal dots are
 // not enough, because the dot of a value that was never decided may be issued again.
-func (r *Replica) canInline(head []byte, k *keyState) (bool, error) {
+func (r *Replica) canInline(key []byte, k *keyState) (bool, error) {
 	accepted := k.register.Value.Record
 	if !k.register.HasValue() || !vclock.SameVersions(accepted, k.head.Record) {
 		return false, nil
@@ -228,7 +226,7 @@ func (r *Replica) canInline(head []byte, k *keyState) (bool, error) {
 		}
 		var err error
 		if v.Data == nil && len(a.Value.Data) > core.MaxInlineBytes {
-			v.Data, err = r.readValue(head, s.Dot)
+			v.Data, err = r.readValue(key, s.Dot)
 		}
 		if err != nil || !bytes.Equal(a.Value.Data, v.Data) {
 			return false, err

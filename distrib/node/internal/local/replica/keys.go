@@ -100,13 +100,7 @@ func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value 
 	if b.q.IsReverse() {
 		scan = r.opts.Store.ScanReverse
 	}
-	err := scan(lower, upper, func(storeKey, value []byte) error {
-		_, key, isHead, err := core.ParseKey(prefix, storeKey)
-		if err != nil || !isHead {
-			return err
-		}
-		return visit(key, value)
-	})
+	err := r.scanEntries(scan, prefix, lower, upper, func(_ uint64, key, value []byte) error { return visit(key, value) })
 	if errors.Is(err, errPageEnd) {
 		return nil
 	}
@@ -147,12 +141,12 @@ func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error 
 	if q.Content == core.ListRecords || q.Content == core.ListCopy {
 		encoded = bytes.Clone(encoded) // the entry aliases it
 	}
-	h, err := r.decodeHead(prefix, encoded)
+	h, err := r.decodeHead(prefix, key, encoded)
 	omitValues := q.Content == core.ListVersions
 	needsStatus := h.HasRegister && q.Acceptor != core.AcceptorIgnored
 	switch size := int(h.Bytes(len(key))); {
 	case err != nil:
-		return fmt.Errorf("decode record of %q: %w", key, err)
+		return err
 	case len(h.Record) == 0 && q.Acceptor == core.AcceptorIgnored:
 		return b.skip(key, 0)
 	case q.Content == core.ListDots:
@@ -168,9 +162,6 @@ func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error 
 		return b.add(key, core.PageEntry{Record: h.Record})
 	}
 	reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor, OmitValues: omitValues})
-	if q.Source == core.FromSalvage && errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
-		return b.skip(key, 0)
-	}
 	if err != nil {
 		return err
 	}
@@ -184,12 +175,20 @@ func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) 
 			return err
 		}
 	}
+	if h.Register != nil { // the recipient could not heal it
+		if _, err := r.decodeInline(key, &h); err != nil {
+			return err
+		}
+	}
 	return b.add(key, core.PageEntry{Record: h.Record, Register: h.Register})
 }
 
 // listRegister adds the register with the given entry in core.SpaceRegister to a page.
 func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
 	if len(encoded) > 0 {
+		if _, err := r.decodeSeparate(key, encoded); err != nil { // the recipient could not heal it
+			return err
+		}
 		return b.add(key, core.PageEntry{Register: bytes.Clone(encoded)})
 	}
 	s, err := r.Register(key)

@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"errors"
+
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
@@ -18,18 +20,12 @@ func (r *Replica) countLoaded(record core.Record) {
 	}
 }
 
-// decodeHead decodes a head or an entry of the index of versions, and counts its values.
-func (r *Replica) decodeHead(prefix, encoded []byte) (core.Head, error) {
-	if core.Space(prefix[0]) == core.SpaceVersion {
-		return core.DecodeVersions(encoded)
-	}
-	h, err := core.DecodeHead(encoded)
-	r.countLoaded(h.Record)
-	return h, err
-}
-
-// readValue reads and counts a separately stored value.
-func (r *Replica) readValue(head []byte, dot vclock.Dot) ([]byte, error) {
+// readValue reads and counts a separately stored value. It returns nil if the value is missing.
+func (r *Replica) readValue(key []byte, dot vclock.Dot) ([]byte, error) {
 	r.valuesLoaded.Add(1)
-	return r.opts.Store.Get(core.ValueKey(head, dot))
+	value, err := r.opts.Store.Get(core.ValueKey(r.headKey(key), dot))
+	if errors.Is(err, core.ErrNotFound) {
+		return nil, nil
+	}
+	return value, err
 }

@@ -86,7 +86,7 @@ func (r *Replica) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry
 			return h, nil
 		}
 	}
-	return r.readHead(r.headKey(k.Key))
+	return r.readHead(k.Key)
 }
 
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes

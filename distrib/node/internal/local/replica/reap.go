@@ -53,14 +53,17 @@ func (r *Replica) ensureMarker(key []byte) (marker, error) {
 		m = newMarker(nil)
 		err = r.putMarker(key, m)
 	}
-	return m, err
+	if err != nil {
+		return nil, err
+	}
+	return r.decodeMarker(key, m)
 }
 
 // scanMarkers is like Scan, but visits the markers.
 func (r *Replica) scanMarkers(first, last uint64, visit func(token uint64, key []byte, m marker) error) error {
 	lower, upper := core.TokenBounds(firstDead, first, last)
-	return r.opts.Store.Scan(lower, upper, func(k, m []byte) error {
-		token, key, _, err := core.ParseKey(firstDead, k)
+	return r.scanEntries(r.opts.Store.Scan, firstDead, lower, upper, func(token uint64, key, encoded []byte) error {
+		m, err := r.decodeMarker(key, encoded)
 		if err != nil {
 			return err
 		}
@@ -140,7 +143,11 @@ func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error 
 
 // describeMarked returns the entry of a marked key for core.ListMarked. If durable is
 // false, the caller must sync before it sends the entry.
-func (r *Replica) describeMarked(key []byte, m marker) (k core.PageEntry, durable bool, err error) {
+func (r *Replica) describeMarked(key, encoded []byte) (k core.PageEntry, durable bool, err error) {
+	m, err := r.decodeMarker(key, encoded)
+	if err != nil {
+		return k, false, err
+	}
 	s := r.lock(key)
 	defer s.Unlock()
 	own, err := r.load(key)

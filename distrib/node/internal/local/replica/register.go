@@ -53,7 +53,7 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 		return register.Reply{}, fmt.Errorf("%w: %w", core.ErrRecordTooLarge, core.ErrRefused)
 	}
 	if !s.Reply.DataOmitted {
-		if err := r.loadValues(r.headKey(key), &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
+		if err := r.loadValues(key, &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
 			return register.Reply{}, err
 		}
 	}

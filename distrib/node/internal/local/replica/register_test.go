@@ -315,7 +315,7 @@ func TestAdopt(t *testing.T) {
 	delete(got, "promised")
 	reply = mustStep(t, b, "promised", register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
 	require.Equal(t, ballot(1, 5), reply.Promised)
-	h, err := b.readHead(b.headKey([]byte("promised")))
+	h, err := b.readHead([]byte("promised"))
 	require.NoError(t, err)
 	require.False(t, h.HasRegister, "a promise alone does not affect eventual reads")
 	require.Equal(t, want, got)

@@ -52,6 +52,9 @@ type Options struct {
 	// IsOrphan, if set, reports whether a key belongs to a namespace that has been dropped. The
 	// replica refuses requests for such a key, and skips it when it lists records or stores a page.
 	IsOrphan func(key []byte) bool
+	// SkipUndecodable, if set, makes scans leave out undecodable entries instead of failing. It is
+	// called with the store key of each, and must not retain it.
+	SkipUndecodable func(storeKey []byte)
 	// Bulk, if set, admits the pages of records and of registers.
 	Bulk core.BulkGate
 	// BackfillBytes is the memory in which each Backfiller collects pages.
@@ -239,11 +242,11 @@ func (r *Replica) Get(key []byte) (core.Head, error) { return r.getWithin(key, 0
 // getWithin is like Get, but returns a *core.WithheldError if maxBytes is not 0 and the record is
 // larger.
 func (r *Replica) getWithin(key []byte, maxBytes int) (core.Head, error) {
-	h, err := r.read(key, maxBytes)
-	if errors.Is(err, core.ErrNotFound) {
+	h, err := r.read(key, maxBytes, r.readValues)
+	if errors.Is(err, errValueMissing) {
 		// A write removed a separately stored value after the head was read. Retry under the lock.
 		defer r.lock(key).Unlock()
-		h, err = r.read(key, maxBytes)
+		h, err = r.read(key, maxBytes, r.loadValues)
 	}
 	if err != nil {
 		return core.Head{}, fmt.Errorf("read record of %q: %w", key, err)
@@ -251,47 +254,57 @@ func (r *Replica) getWithin(key []byte, maxBytes int) (core.Head, error) {
 	return h, nil
 }
 
-func (r *Replica) read(key []byte, maxBytes int) (core.Head, error) {
-	head := r.headKey(key)
-	h, err := r.readHead(head)
+func (r *Replica) read(key []byte, maxBytes int, load func([]byte, *core.Head, core.Record) error) (core.Head, error) {
+	h, err := r.readHead(key)
 	if bytes := int(h.Bytes(len(key))); err == nil && maxBytes > 0 && bytes > maxBytes {
 		err = &core.WithheldError{Bytes: bytes}
 	}
 	if err == nil {
-		err = r.loadValues(head, &h, h.Record)
+		err = load(key, &h, h.Record)
 	}
 	return h, err
 }
 
-// loadValues reads the separately stored values of h into the matching versions of some.
-func (r *Replica) loadValues(head []byte, h *core.Head, some core.Record) (err error) {
+var errValueMissing = errors.New("a separately stored value is missing or has the wrong length")
+
+// readValues reads the separately stored values of h into the matching versions of some.
+func (r *Replica) readValues(key []byte, h *core.Head, some core.Record) (err error) {
 	for _, m := range h.External {
 		dot := h.Record[m.Sibling].Dot
 		i := slices.IndexFunc(some, func(s distrib.Sibling) bool { return s.Dot == dot })
 		if i < 0 {
 			continue
 		}
-		v := &some[i].Value
-		if v.Data, err = r.readValue(head, dot); err != nil {
+		if some[i].Value.Data, err = r.readValue(key, dot); err != nil {
 			return fmt.Errorf("read value of version %s: %w", dot, err)
 		}
-		if len(v.Data) != m.Bytes {
-			return fmt.Errorf("stored value of version %s has %d bytes, but the record's head expects %d", dot, len(v.Data), m.Bytes)
+		if n := len(some[i].Value.Data); n != m.Bytes {
+			return fmt.Errorf("version %s has %d bytes instead of %d: %w", dot, n, m.Bytes, errValueMissing)
 		}
 	}
 	return nil
 }
 
+// loadValues is like readValues for a caller that holds the key's lock. A missing value is then
+// damage to the record.
+func (r *Replica) loadValues(key []byte, h *core.Head, some core.Record) error {
+	err := r.readValues(key, h, some)
+	if errors.Is(err, errValueMissing) {
+		return r.undecodableKey(r.opts.Prefix, key, err)
+	}
+	return err
+}
+
 // readHead reads a record without its separately stored values.
-func (r *Replica) readHead(head []byte) (core.Head, error) {
-	b, err := r.opts.Store.Get(head)
+func (r *Replica) readHead(key []byte) (core.Head, error) {
+	b, err := r.opts.Store.Get(r.headKey(key))
 	if errors.Is(err, core.ErrNotFound) {
 		return core.Head{}, nil
 	}
 	if err != nil {
 		return core.Head{}, err
 	}
-	return r.decodeHead(r.opts.Prefix, b)
+	return r.decodeHead(r.opts.Prefix, key, b)
 }
 
 // MergeResult describes a record after Merge.
@@ -509,14 +522,10 @@ func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) e
 
 // scanBetween is like Scan for a range of store keys under prefix.
 func (r *Replica) scanBetween(prefix, lower, upper []byte, visit func(token uint64, key []byte, h core.Head) error) error {
-	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
-		token, key, head, err := core.ParseKey(prefix, k)
-		if err != nil || !head {
-			return err
-		}
-		h, err := r.decodeHead(prefix, v)
+	return r.scanEntries(r.opts.Store.Scan, prefix, lower, upper, func(token uint64, key, encoded []byte) error {
+		h, err := r.decodeHead(prefix, key, encoded)
 		if err != nil {
-			return fmt.Errorf("decode record of %q: %w", key, err)
+			return err
 		}
 		return visit(token, key, h)
 	})

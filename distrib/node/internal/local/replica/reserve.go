@@ -93,10 +93,9 @@ func (r *Replica) evictReservations(t *reservationTable) error {
 // issued again. A key without a head starts a new actor epoch anyway.
 func (r *Replica) evictReservation(t *reservationTable, key []byte) error {
 	defer r.lock(key).Unlock()
-	head := r.headKey(key)
-	h, err := r.readHead(head)
+	h, err := r.readHead(key)
 	if err == nil && (len(h.Record) > 0 || h.HasRegister) {
-		err = r.store(key, head, h, h, core.SyncLater)
+		err = r.store(key, r.headKey(key), h, h, core.SyncLater)
 	}
 	if err == nil {
 		t.remove(key)

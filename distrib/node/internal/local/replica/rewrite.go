@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -26,6 +27,7 @@ type Rewriter struct {
 	raw         *Replica // on the unguarded store; it has its own locks
 	space       core.Space
 	lostRecords damage.Keys
+	undecodable []core.Op // the deletions of the entries that raw has skipped
 }
 
 // lost returns the parts of the replica that its store refuses.
@@ -38,9 +40,14 @@ func (r *Replica) lost() damage.Lost {
 
 // Rewriter returns a Rewriter for core.SpaceData or core.SpaceRegister.
 func (r *Replica) Rewriter(unguarded core.Store, space core.Space, lostRecords damage.Keys) *Rewriter {
+	x := &Rewriter{live: r, space: space, lostRecords: lostRecords}
 	opts := r.opts
 	opts.Store = unguarded
-	return &Rewriter{live: r, raw: New(opts), space: space, lostRecords: lostRecords}
+	opts.SkipUndecodable = func(storeKey []byte) {
+		x.undecodable = append(x.undecodable, core.Op{Key: bytes.Clone(storeKey), Delete: true})
+	}
+	x.raw = New(opts)
+	return x
 }
 
 // Rewrite replaces the entries of span with the merged pages of other replicas. If keep is set, it
@@ -90,16 +97,30 @@ func (x *Rewriter) correctVersions(span damage.Span) error {
 // incomplete.
 func (x *Rewriter) keep(span damage.Span) error {
 	err := x.raw.opts.Store.Apply([]core.Op{{Key: indexBegunKey, Delete: true}}, core.SyncLater)
+	if err == nil && x.space == core.SpaceRegister {
+		err = x.deleteUndecodable(span, func(span damage.Span) error {
+			return x.raw.scanSeparateIn(span, func(uint64, []byte, []byte, *register.State) error { return nil })
+		})
+	}
 	for _, part := range x.lostRecords.Within(span) {
 		switch {
 		case err != nil:
 		case x.space == core.SpaceRegister:
 			err = x.keepInline(part)
 		default:
-			err = x.keepRecords(part)
+			err = x.deleteUndecodable(part, x.keepRecords)
 		}
 	}
 	return err
+}
+
+// deleteUndecodable calls scan, and deletes the entries that it has skipped.
+func (x *Rewriter) deleteUndecodable(span damage.Span, scan func(damage.Span) error) error {
+	x.undecodable = nil
+	if err := scan(span); err != nil {
+		return err
+	}
+	return x.raw.opts.Store.Apply(x.undecodable, core.SyncLater)
 }
 
 // keepRecords deletes the records that lack a separately stored value. The others forget their last
@@ -107,16 +128,15 @@ func (x *Rewriter) keep(span damage.Span) error {
 func (x *Rewriter) keepRecords(span damage.Span) error {
 	lower, upper := span.Bounds(x.raw.opts.Prefix)
 	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
-		head := x.raw.headKey(key)
 		next := core.Head{Record: h.Record} // markRegisters sets HasRegister again
-		switch err := x.raw.loadValues(head, &h, h.Record); {
-		case errors.Is(err, core.ErrNotFound):
+		switch err := x.raw.readValues(key, &h, h.Record); {
+		case errors.Is(err, errValueMissing):
 			next.Record = nil
-		case err != nil || (h.LastDot == vclock.Dot{} && !h.HasRegister):
+		case err != nil || (h.LastDot == vclock.Dot{} && !h.HasRegister && h.Register == nil):
 			return err
 		}
 		c := newBatch()
-		if err := x.raw.putHead(c, key, head, h, next); err != nil {
+		if err := x.raw.putHead(c, key, x.raw.headKey(key), h, next); err != nil {
 			return err
 		}
 		return x.raw.apply(c, core.SyncLater)
@@ -151,9 +171,6 @@ func (x *Rewriter) keepInline(span damage.Span) error {
 		}
 		c := newBatch()
 		s, err := x.raw.registerOf(key, &h)
-		if errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
-			return nil
-		}
 		if err == nil {
 			err = x.adopt(c, key, &s)
 		}
@@ -216,13 +233,12 @@ func (x *Rewriter) markRegisters(span damage.Span) error {
 
 func (r *Replica) markRegister(key []byte) error {
 	defer r.lock(key).Unlock()
-	head := r.headKey(key)
-	h, err := r.readHead(head)
+	h, err := r.readHead(key)
 	if err != nil || h.HasRegister {
 		return err
 	}
 	c := newBatch()
-	if err := r.putHead(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
+	if err := r.putHead(c, key, r.headKey(key), h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
 		return err
 	}
 	return r.apply(c, core.SyncLater)

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -41,19 +40,16 @@ func (r *Replica) salvageRegisters(q *core.KeysRequest) (core.Page, error) {
 	return merged, nil
 }
 
-// listInline adds the inline register of an encoded head to a page, if its values are readable.
+// listInline adds the inline register of an encoded head to a page.
 func (r *Replica) listInline(b *pageBuilder, key, encoded []byte) error {
-	h, err := r.decodeHead(r.opts.Prefix, encoded)
+	h, err := r.decodeHead(r.opts.Prefix, key, encoded)
 	if err != nil {
-		return fmt.Errorf("decode record of %q: %w", key, err)
+		return err
 	}
 	if h.Register == nil {
 		return b.skip(key, int64(len(encoded)))
 	}
 	s, err := r.registerOf(key, &h)
-	if errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
-		return b.skip(key, int64(len(encoded)))
-	}
 	if err != nil {
 		return fmt.Errorf("read register state of %q: %w", key, err)
 	}

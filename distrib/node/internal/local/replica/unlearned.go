@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -39,9 +38,9 @@ func (r *Replica) listUnlearned(b *pageBuilder) error {
 // addIfUncovered is like addIfUnlearned, given the key's head under prefix. It reads the register
 // only if that is separate, and the head does not show that the record covers it.
 func (r *Replica) addIfUncovered(b *pageBuilder, prefix, key, head []byte) error {
-	h, err := r.decodeHead(prefix, head)
+	h, err := r.decodeHead(prefix, key, head)
 	if err != nil {
-		return fmt.Errorf("decode record of %q: %w", key, err)
+		return err
 	}
 	if !h.HasRegister || h.Register != nil || h.Covered != [4]uint64{} || mutants.Enabled(mutants.AssumeRegistersCovered) {
 		return b.skip(key, 0)
@@ -58,9 +57,9 @@ func (r *Replica) addIfUnlearned(b *pageBuilder, key, encoded []byte) error {
 	if len(encoded) == 0 { // inline
 		return b.skip(key, 0)
 	}
-	s, err := register.DecodeState(encoded)
+	s, err := r.decodeSeparate(key, encoded)
 	if err != nil {
-		return fmt.Errorf("decode register state of %q: %w", key, err)
+		return err
 	}
 	r.countLoaded(s.Value.Record)
 	switch unlearned, err := r.isUnlearned(key, &s); {

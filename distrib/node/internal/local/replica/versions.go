@@ -97,7 +97,7 @@ func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
 		return h, false, err
 	}
 	h, err = core.DecodeVersions(b)
-	return h, err == nil, nil // the next write or Recheck replaces a malformed entry
+	return h, err == nil, nil // the next write, scan or Recheck has a malformed entry replaced
 }
 
 // readVersions is like readHead, but the result may lack all values and the register's history.
@@ -105,7 +105,7 @@ func (r *Replica) readVersions(key []byte) (core.Head, error) {
 	if h, found, err := r.readIndex(key); found || err != nil {
 		return h, err
 	}
-	return r.readHead(r.headKey(key))
+	return r.readHead(key)
 }
 
 // headForWrite returns the head that a write will replace. It lacks the values if no register
@@ -115,7 +115,7 @@ func (r *Replica) headForWrite(key []byte, discardsValues func(old core.Record) 
 	if err != nil || (found && h.Register == nil && discardsValues(h.Record)) {
 		return h, err
 	}
-	return r.readHead(r.headKey(key))
+	return r.readHead(key)
 }
 
 // headForMerge is headForWrite for a merge with other.
@@ -135,7 +135,7 @@ func (r *Replica) StoredBytes(key []byte) int {
 	before := r.coverage.Load()
 	h, found, _ := r.readIndex(key) // the operation that needs the record reports any error
 	if !found && (!before.includes(token, token) || r.coverage.Load() != before) {
-		h, _ = r.readHead(r.headKey(key))
+		h, _ = r.readHead(key)
 	}
 	return int(h.Bytes(len(key)))
 }

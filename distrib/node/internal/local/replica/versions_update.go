@@ -3,11 +3,11 @@ package replica
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -147,7 +147,7 @@ func (x *versionIndexer) indexPage() (share float64, read int, err error) {
 		return 0, 0, nil
 	}
 	end, read, err := x.correctPage(remaining[0])
-	if decode.IsMalformed(err) && end != nil {
+	if errors.Is(err, damage.ErrUndecodable) && end != nil {
 		token := ring.TokenOf(end).Hi
 		x.skipped = x.skipped.With(damage.Span{First: token, Last: token})
 		x.malformed = cmp.Or(x.malformed, err)
@@ -176,13 +176,16 @@ func (r *Replica) correctPage(span damage.Span) (end []byte, read int, err error
 
 // findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
 // the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
-// If an error concerns one key, end is that key.
+// If an error concerns some keys, end is the first of them.
 func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte, read int, err error) {
 	wrong := map[string][]byte{} // the entry that each key should have
 	b := &pageBuilder{q: span.Request(), page: core.Page{End: span.Through}}
 	maxBytes := min(cmp.Or(r.digests.leafBytes, indexPageBytes), indexPageBytes)
 	if err := r.scanPage(r.opts.Prefix, b, func(key, encoded []byte) error {
-		h, err := r.decodeHead(r.opts.Prefix, encoded)
+		h, err := r.decodeHead(r.opts.Prefix, key, encoded)
+		if err == nil && h.Register != nil {
+			_, err = r.decodeInline(key, &h)
+		}
 		registerBytes := 0
 		if err == nil {
 			registerBytes, err = r.setCovered(key, &h)
@@ -191,8 +194,10 @@ func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte,
 			wrong[string(key)], err = appendVersions(nil, h, h.Lengths())
 		}
 		if err != nil {
-			end = bytes.Clone(key)
-			return fmt.Errorf("key %q: %w", key, err)
+			if end == nil {
+				end = bytes.Clone(key)
+			}
+			return err
 		}
 		read += registerBytes + max(len(encoded), int(h.Bytes(len(key))))
 		if len(wrong) == indexPageKeys || int64(read) >= maxBytes {
@@ -234,13 +239,13 @@ func (r *Replica) correctEntries(keys []string, registers *Replica) error {
 		return r.forEachLockedGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {
 			c := newBatch()
 			for _, i := range group {
-				head := r.headKey([]byte(keys[i]))
-				h, err := r.readHead(head)
+				key := []byte(keys[i])
+				h, err := r.readHead(key)
 				if err == nil {
-					_, err = registers.setCovered([]byte(keys[i]), &h)
+					_, err = registers.setCovered(key, &h)
 				}
 				if err == nil {
-					err = c.putVersions(head, h, h.Lengths())
+					err = c.putVersions(r.headKey(key), h, h.Lengths())
 				}
 				if err != nil {
 					return fmt.Errorf("key %q: %w", keys[i], err)

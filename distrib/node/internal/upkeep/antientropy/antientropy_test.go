@@ -357,8 +357,9 @@ func TestDirty(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1<<slotBits, d.Count())
 	require.NoError(t, s.Apply([]core.Op{{Key: core.DirtyKey, Value: []byte("x")}}, core.SyncNow))
-	_, err = OpenDirty(s, nil)
-	require.ErrorContains(t, err, "dirty slots")
+	d, err = OpenDirty(s, nil)
+	require.NoError(t, err)
+	require.Equal(t, 1<<slotBits, d.Count(), "an undecodable set may have had any slot")
 }
 
 // TestDirtyDuringRepair checks that slots stay dirty, also in the store, until their repair

@@ -48,7 +48,8 @@ type DirtySet struct {
 	savedVersion int         // latest version written to the store; changes only under saveMu too
 }
 
-// OpenDirty loads the DirtySet from a node's store. If now is nil, it uses time.Now.
+// OpenDirty loads the DirtySet from a node's store. If the stored set is undecodable, all slots are
+// dirty. If now is nil, OpenDirty uses time.Now.
 func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 	if now == nil {
 		now = time.Now
@@ -58,14 +59,12 @@ func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 	if errors.Is(err, core.ErrNotFound) {
 		return d, nil
 	}
-	if err == nil {
-		err = d.slots.UnmarshalBinary(b)
-	}
-	if err == nil && !d.slots.IsEmpty() && d.slots.Maximum() >= 1<<slotBits {
-		err = fmt.Errorf("slot %d is out of range, want less than %d", d.slots.Maximum(), 1<<slotBits)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("load dirty slots: %w", err)
+	}
+	if d.slots.UnmarshalBinary(b) != nil || d.slots.Validate() != nil || (!d.slots.IsEmpty() && d.slots.Maximum() >= 1<<slotBits) {
+		d.slots = roaring.New()
+		d.slots.AddRange(0, 1<<slotBits)
 	}
 	return d, nil
 }

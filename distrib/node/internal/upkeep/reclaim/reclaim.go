@@ -167,8 +167,8 @@ func (r *Reclaimer) loadProgress() (p progress, err error) {
 	if errors.Is(err, core.ErrNotFound) {
 		return p, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &p)
+	if err == nil && json.Unmarshal(b, &p) != nil {
+		return progress{}, nil // that only repeats the work
 	}
 	return p, err
 }

@@ -13,6 +13,28 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 )
 
+// repairAroundDamage repairs the tokens of a range that none of the nodes refuses as damaged, and
+// returns those that stay unrepaired.
+func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bounds ring.Span) (left damage.Tokens) {
+	y := s.opts.Survey(ctx, nodes)
+	for _, id := range nodes {
+		left = left.With(y[id].Corrupt.Within(bounds)...)
+	}
+	if len(left) == 0 { // the damage has healed, or its node did not answer
+		return damage.Tokens{bounds}
+	}
+	for _, span := range (damage.Tokens{bounds}).Without(left) {
+		_, err := s.exchange(ctx, nodes, span.First, span.Last, recovery.RebuildNone)
+		if err == nil {
+			err = s.spreadDecisions(ctx, nodes, span.First, span.Last)
+		}
+		if err != nil {
+			return left.With(ring.Span{First: span.First, Last: bounds.Last})
+		}
+	}
+	return left
+}
+
 // rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
 // damaged. It skips the tokens that this node has lost entirely, because healing restores those.
 // After a crash, it treats a damaged peer like one that is down.
@@ -37,12 +59,12 @@ func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, firs
 	return nil
 }
 
-// shareLoss ends a deadlock in a range that the rebuild after a dropped tail has failed to copy.
-// The rebuild needs every owner, but a corrupt owner may need this node to heal. The tail and the
-// corrupt block may have held the only copies of a write, so only an operator can release those
-// keys. The node therefore records them as lost too, and the rebuild finishes without them.
+// shareLoss ends a deadlock in a range that a rebuild from all owners has failed to copy. That
+// rebuild needs every owner, but a corrupt owner may need this node to heal. This node's lost state
+// and the corrupt block may have held the only copies of a write, so only an operator can release
+// those keys. The node therefore records them as lost too, and the rebuild finishes without them.
 func (s *Repairer) shareLoss(ctx context.Context, owners []uint64, bounds ring.Span) error {
-	if s.state().Holding() != recovery.Unverified {
+	if s.state().Holding() == recovery.Complete {
 		return nil
 	}
 	var blocked damage.Tokens

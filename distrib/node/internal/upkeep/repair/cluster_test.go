@@ -85,6 +85,7 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 		Self: c.topology.Members[id-1], Store: guard, Recovery: n.Recovery, Data: n.Data, Hints: n.Hints, Dirty: dirty, Rebalancer: rebalancer,
 		Transport: c, Meters: &transfer.Meters{}, Scheduler: scheduler, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 		Topology: func() *core.Topology { return c.topology }, Survey: c.survey, NameOf: nameOf, Liveness: c.liveness, Peers: c.peers,
+		UpdateTopology: c.updateTopology, VersionTime: time.Now,
 		LossAccepted: func() bool { return n.lossAccepted },
 	})
 	n.Node.SalvageKeys = n.Repairer.SalvageKeys
@@ -101,6 +102,11 @@ func (c *cluster) publish(t *core.Topology) {
 	for _, n := range c.nodes {
 		require.NoError(c.t, n.opts.Rebalancer.Adopt(t))
 	}
+}
+
+func (c *cluster) updateTopology(_ context.Context, next func(*core.Topology) *core.Topology) error {
+	c.publish(next(c.topology))
+	return nil
 }
 
 func (c *cluster) liveness(id uint64) core.Liveness {

@@ -16,7 +16,7 @@ import (
 
 // Overview of healing
 //
-//  1. A read, a compaction, the scrub or the startup finds corruption.
+//  1. A read, a compaction, the scrub or the startup finds corruption or an undecodable entry.
 //  2. The node quarantines the damaged files, and durably records the affected key ranges. Its
 //     replica refuses all reads, writes and Paxos requests in them. See package damage.
 //  3. It starts a new topology epoch, and waits until the other nodes have finished the operations
@@ -112,7 +112,7 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 	if began := s.sched.Now(); s.opts.Store.Found() && !began.Before(h.nextQuarantine) {
 		h.problem.Store(nil)
 		err = s.quarantine(ctx)
-		if s.opts.Store.Found() {
+		if s.opts.Store.HasCorruptFiles() {
 			h.nextQuarantine = s.sched.Now().Add(max(10*s.sched.Now().Sub(began), 10*tick))
 		}
 	}
@@ -137,7 +137,13 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 
 // quarantine performs step 2.
 func (s *Repairer) quarantine(ctx context.Context) error {
-	s.opts.Logger.Error("found corruption in the store; quarantining the damaged files and restoring their ranges from other replicas")
+	if s.opts.Store.HasCorruptFiles() {
+		s.opts.Logger.Error("found corruption in the store; quarantining the damaged files and restoring their ranges from other replicas")
+	}
+	if count, example := s.opts.Store.Undecodable(); count > 0 {
+		s.opts.Logger.Error("found undecodable entries in the store; restoring their keys from other replicas; check the machine's memory",
+			"entries", count, "example", example)
+	}
 	s.healer.corruptions.Add(1)
 	return s.markLost(ctx, nil)
 }

@@ -225,8 +225,13 @@ func (r *rangeHealer) fetchPages(ctx context.Context, q core.KeysRequest) (pages
 // SalvageKeys answers a node that accepts a loss, with the entries that this node can still read.
 func (s *Repairer) SalvageKeys(r *core.KeysRequest) (page core.Page, err error) {
 	err = s.opts.Store.ReadUnguarded(func(store damage.Store) error {
-		page, err = replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.opts.Self.ID}).Keys(r)
+		page, err = s.salvageReplica(store).Keys(r)
 		return err
 	})
 	return page, err
+}
+
+// salvageReplica returns a replica that reads whatever is left of the records in store.
+func (s *Repairer) salvageReplica(store core.Store) *replica.Replica {
+	return replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.opts.Self.ID, SkipUndecodable: func([]byte) {}})
 }

@@ -191,7 +191,7 @@ func (s *Repairer) salvage(ctx context.Context, incarnation uint64, segments []r
 		return err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
-	old := replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.opts.Self.ID})
+	old := s.salvageReplica(store)
 	for _, g := range segments {
 		for _, content := range []core.Content{core.ListRecords, core.ListRegisters} {
 			q := core.KeysRequest{First: g.First.Hi, Last: g.Last.Hi, Content: content, Limit: healPageKeys, Bytes: healPageBytes}

@@ -173,6 +173,9 @@ func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientro
 		if err == nil {
 			err = s.spreadDecisions(ctx, segment.Nodes, first, last)
 		}
+		if errors.Is(err, core.ErrDamaged) {
+			s.repairAroundDamage(ctx, segment.Nodes, ring.Span{First: first, Last: last})
+		}
 		if err != nil {
 			s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))
 			return total, err

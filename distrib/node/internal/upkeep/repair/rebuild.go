@@ -316,8 +316,14 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		}
 		if err != nil {
 			s.noteFailure(err)
+			if errors.Is(err, core.ErrDamaged) && mode == recovery.RebuildNone {
+				for _, span := range s.repairAroundDamage(ctx, nodes, ring.Span{First: first, Last: last}) {
+					left.add(span.First, span.Last)
+				}
+				continue
+			}
 			left.add(first, last)
-			if errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
+			if errors.Is(err, core.ErrDamaged) && mine {
 				err = s.rebuildAroundDamage(ctx, nodes, first, last, mode)
 			}
 			if (err != nil && mine) || mode == recovery.RebuildNone {

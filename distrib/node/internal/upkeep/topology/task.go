@@ -3,6 +3,7 @@ package topology
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -500,10 +501,12 @@ func (m *Rebalancer) firstToken(first, last uint64) (token uint64, found bool, e
 	stop := errors.New("found")
 	for _, prefix := range [][]byte{core.DataPrefix(), core.RegisterPrefix()} {
 		lower, upper := core.TokenBounds(prefix, first, last)
-		if err := m.opts.Store.Scan(lower, upper, func(key, _ []byte) (err error) {
-			last, _, _, err = core.ParseKey(prefix, key)
+		if err := m.opts.Store.Scan(lower, upper, func(key, _ []byte) error {
+			var token [8]byte // the hand-off reports an undecodable key
+			copy(token[:], key[len(prefix):])
+			last = min(last, binary.BigEndian.Uint64(token[:]))
 			found = true
-			return cmp.Or(err, stop)
+			return stop
 		}); err != nil && !errors.Is(err, stop) {
 			return 0, false, err
 		}

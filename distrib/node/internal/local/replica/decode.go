@@ -1,0 +1,107 @@
+package replica
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// The functions in this file decode all entries that the replica reads from its store. If an entry
+// is undecodable, they report it to the store's damage.Guard, so that the node heals the key.
+
+// undecodable reports the entry of storeKey, and returns an error that wraps damage.ErrUndecodable.
+func (r *Replica) undecodable(storeKey []byte, cause error) error {
+	if skip := r.opts.SkipUndecodable; skip != nil {
+		skip(storeKey)
+	} else if g, ok := r.opts.Store.(*damage.Guard); ok {
+		g.ReportUndecodable(storeKey, cause)
+	}
+	return fmt.Errorf("%w: %w", damage.ErrUndecodable, cause)
+}
+
+// undecodableKey is like undecodable for the head, register or marker of key under prefix.
+func (r *Replica) undecodableKey(prefix, key []byte, cause error) error {
+	return r.undecodable(core.HeadKey(prefix, ring.TokenOf(key).Hi, key), fmt.Errorf("key %q: %w", key, cause))
+}
+
+// scanFunc is the type of core.Store.Scan and of core.Store.ScanReverse.
+type scanFunc func(lower, upper []byte, visit func(storeKey, value []byte) error) error
+
+// scanEntries calls visit for the heads, registers or markers under prefix. It continues past
+// undecodable entries, so that one quarantine finds them all, and returns the first such error.
+func (r *Replica) scanEntries(scan scanFunc, prefix, lower, upper []byte, visit func(token uint64, key, value []byte) error) error {
+	var first error
+	failures := 0
+	err := scan(lower, upper, func(storeKey, value []byte) error {
+		token, key, isHead, err := core.ParseKey(prefix, storeKey)
+		if err != nil {
+			err = r.undecodable(storeKey, err)
+		} else if isHead {
+			err = visit(token, key, value)
+		}
+		if err == errPageEnd && token != ring.TokenOf(key).Hi { // the next page would start at the wrong token
+			err = r.undecodable(storeKey, fmt.Errorf("store key %x has the wrong token", storeKey))
+		}
+		if err == nil || !errors.Is(err, damage.ErrUndecodable) || failures == damage.MaxUndecodable {
+			return err
+		}
+		if r.opts.SkipUndecodable == nil {
+			first = cmp.Or(first, err)
+			failures++
+		}
+		return nil
+	})
+	return cmp.Or(first, err)
+}
+
+// decodeHead decodes the head of key or its entry in the index of versions, and counts its values.
+func (r *Replica) decodeHead(prefix, key, encoded []byte) (h core.Head, err error) {
+	if core.Space(prefix[0]) == core.SpaceVersion {
+		h, err = core.DecodeVersions(encoded)
+	} else {
+		h, err = core.DecodeHead(encoded)
+		r.countLoaded(h.Record)
+	}
+	if err != nil {
+		return h, r.undecodableKey(prefix, key, err)
+	}
+	return h, nil
+}
+
+// decodeSeparate decodes the non-empty entry of key in core.SpaceRegister.
+func (r *Replica) decodeSeparate(key, encoded []byte) (register.State, error) {
+	s, err := register.DecodeState(encoded)
+	if err != nil {
+		return s, r.undecodableKey(core.RegisterPrefix(), key, err)
+	}
+	return s, nil
+}
+
+// decodeInline decodes h.Register. h may be the head of key or its entry in the index of versions.
+func (r *Replica) decodeInline(key []byte, h *core.Head) (register.State, error) {
+	s, cause := register.DecodeState(h.Register)
+	if cause == nil {
+		return s, nil
+	}
+	head, err := r.readHead(key)
+	if err != nil {
+		return s, err
+	}
+	if _, err := register.DecodeState(head.Register); head.Register != nil && err != nil {
+		return s, r.undecodableKey(r.opts.Prefix, key, cause)
+	}
+	return s, r.undecodableKey(versionPrefix, key, cause)
+}
+
+// decodeMarker checks the marker of key.
+func (r *Replica) decodeMarker(key, encoded []byte) (marker, error) {
+	if len(encoded) == 0 {
+		return nil, r.undecodableKey(firstDead, key, errors.New("the marker is empty"))
+	}
+	return encoded, nil
+}
