@@ -109,7 +109,8 @@ func (f pagewiseFile) WriteAt(b []byte, off int64) (written int, _ error) {
 	for {
 		at := off + int64(written)
 		n, err := f.File.WriteAt(b[written:min(len(b), written+page-int(at%page))], at)
-		if written += n; err != nil || written == len(b) {
+		written += n
+		if err != nil || written == len(b) {
 			return written, err
 		}
 		f.betweenPages(f.Name())

@@ -89,7 +89,8 @@ func (n *node) contents() (pages []core.Page, err error) {
 	for _, content := range []core.Content{core.ListRecords, core.ListCopy, core.ListVersions, core.ListRegisters, core.ListBallots} {
 		page, failure := n.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: math.MaxInt, Content: content})
 		for i := range page.Entries {
-			if s, _ := register.DecodeState(page.Entries[i].Register); content == core.ListCopy {
+			s, _ := register.DecodeState(page.Entries[i].Register) // zero for an entry without one
+			if content == core.ListCopy {
 				page.Entries[i].Register = nil // a healed register is separate
 			} else if !s.Promised.Zero() {
 				s.Copied = false
