@@ -423,7 +423,7 @@ func (n *Node) listen(ctx context.Context) error {
 	n.grpc = grpcServer{grpc.NewServer(n.serverOptions()...), n}
 	n.health = health.NewServer()
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
-	healthpb.RegisterHealthServer(n.grpc, n.health)
+	healthpb.RegisterHealthServer(n.grpc, healthServer{n.health})
 	n.registerServices()
 	if n.cfg.allowFaults {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})

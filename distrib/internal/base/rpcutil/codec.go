@@ -1,5 +1,5 @@
-// Package rpcutil holds the gRPC codec that Cambium's clients and servers use, and a helper that
-// splits a session message into its requests.
+// Package rpcutil holds the gRPC codec that Cambium's clients and servers use, and helpers that
+// inspect a request before it is decoded.
 //
 // The codec is never registered with gRPC, because that would change how the importing program
 // decodes its own messages. Pass it explicitly instead:

@@ -1,11 +1,11 @@
 package rpcutil
 
 import (
-	"errors"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -29,8 +29,10 @@ func FuzzEachRequest(f *testing.F) {
 	empty := &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{}}}
 	get := &api.SessionRequest{Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: some}}}
 	batch := encode(&api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: []*api.SessionRequest{full, empty, {}, full, get}}}})
+	reserve := encode(&api.SessionRequest{Op: &api.SessionRequest_Reserve{Reserve: &api.ReserveRequest{Key: some}}})
 	for _, b := range [][]byte{
 		nil, encode(full), batch, slices.Concat(batch, batch), slices.Concat(batch, encode(get)), slices.Concat(encode(full), batch), batch[:9],
+		slices.Concat(batch, reserve), slices.Concat(batch, reserve, batch), nestedBatches(3), slices.Concat([]byte(wideTag), batch),
 	} {
 		f.Add(b)
 	}
@@ -39,10 +41,12 @@ func FuzzEachRequest(f *testing.F) {
 		err := EachRequest(message, func(b []byte) error {
 			q := new(api.SessionRequest)
 			got = append(got, q)
-			return q.UnmarshalVT(b)
+			err := q.UnmarshalVT(b)
+			require.Empty(t, q.GetBatch().GetRequests())
+			return err
 		})
 		whole := new(api.SessionRequest)
-		if errors.Is(err, errTooDeep) || whole.UnmarshalVT(message) != nil || proto.Unmarshal(message, new(api.SessionRequest)) != nil {
+		if whole.UnmarshalVT(message) != nil || (err != nil && proto.Unmarshal(message, new(api.SessionRequest)) != nil) {
 			return
 		}
 		require.NoError(t, err)
@@ -52,6 +56,9 @@ func FuzzEachRequest(f *testing.F) {
 		}
 		require.Len(t, got, len(want))
 		for i := range want {
+			if nested := want[i].GetBatch(); nested != nil {
+				nested.Reset()
+			}
 			require.True(t, proto.Equal(want[i], got[i]), "want %v, got %v", want[i], got[i])
 		}
 	})
@@ -68,13 +75,28 @@ func TestEachRequestRejectsMalformedInput(t *testing.T) {
 	}
 }
 
-func TestDeepNestingIsRejected(t *testing.T) {
-	request := &api.SessionRequest{}
-	for depth := 1; depth <= maxNesting+1; depth++ {
-		request = &api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: []*api.SessionRequest{request}}}}
-		message, err := request.MarshalVT()
-		require.NoError(t, err)
-		err = EachRequest(message, func([]byte) error { return nil })
-		require.Equal(t, depth > maxNesting, err != nil, "depth %d: %v", depth, err)
+// wideTag is an empty field whose number has a bit above the 32nd. The generated decoders ignore
+// that bit, and take it for field 1.
+const wideTag = "\x8a\x80\x80\x80\x80\x01\x00"
+
+// nestedBatches returns an encoded api.SessionRequest.
+func nestedBatches(depth int) (request []byte) {
+	for range depth {
+		for _, number := range []protowire.Number{fieldRequests, fieldBatch} {
+			request = protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), request)
+		}
 	}
+	return request
+}
+
+func TestDeepNestingIsNotDecoded(t *testing.T) {
+	message := nestedBatches(1000)
+	var got []string
+	require.NoError(t, EachRequest(message, func(b []byte) error {
+		got = append(got, string(b))
+		return nil
+	}))
+	require.Equal(t, []string{"\x42\x00"}, got, "an empty batch")
+	_, err := Measure(message, new(api.SessionRequest).ProtoReflect().Descriptor())
+	require.ErrorContains(t, err, "levels deep")
 }

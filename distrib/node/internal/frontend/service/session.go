@@ -2,6 +2,7 @@ package service
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strconv"
@@ -30,6 +31,9 @@ const (
 	// maxUnsent is the number of unsent responses at which the session stops reading requests. The
 	// in-flight limit already bounds admitted operations, so this bounds rejections.
 	maxUnsent = api.MaxSessionOperations + 256
+	// maxMessageRequests limits the requests in one message, which keeps its reservation until the
+	// client has read nearly all of their responses.
+	maxMessageRequests = 128 * api.MaxSessionOperations
 	// An unsent rejection occupies about rejectionBytes. A session accounts for its unsent
 	// responses in steps of backlogStep.
 	rejectionBytes, backlogStep = 512, 128
@@ -68,6 +72,7 @@ type task struct {
 	session       *session
 	deadline      *sharedDeadline
 	request       *api.SessionRequest
+	encodedBytes  int // of request; a field that occurs twice keeps the capacity of its longer value
 	receivedAt    time.Time
 	held          held
 	reservedBytes int  // reserved for the response of a get that was deferred
@@ -168,16 +173,20 @@ func (ss *session) read() {
 // receive starts the operations in one message. It decodes only a few at a time, because a task
 // takes far more memory than the smallest encoded request.
 func (ss *session) receive(message []byte) error {
-	now, capacity := time.Now(), 0
+	now, capacity, count := time.Now(), 0, 0
 	tasks := ss.received[:0]
 	err := rpcutil.EachRequest(message, func(request []byte) error {
+		count++
+		if count > maxMessageRequests {
+			return fmt.Errorf("the batch has more than %d requests", maxMessageRequests)
+		}
 		if len(tasks) == 0 {
 			if capacity = min(ss.waitForCapacity(), len(ss.received)); capacity == 0 {
 				return io.ErrClosedPipe // ignored, because the session has already ended with a status
 			}
 		}
 		// UnmarshalVT copies, so the request outlives the pooled buffer that holds the message.
-		t := &task{request: new(api.SessionRequest)}
+		t := &task{request: new(api.SessionRequest), encodedBytes: len(request)}
 		if err := t.request.UnmarshalVT(request); err != nil {
 			return err
 		}
@@ -233,7 +242,7 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 	case *api.SessionRequest_Batch:
 		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
-	size := messageBytes(q)
+	size := operationOverhead + t.encodedBytes
 	p, f := s.admit(ss.stream.Context(), q, limits{s.limit, &ss.limit, size, ss.id})
 	if f != nil {
 		s.recordMetrics(q, f, now)

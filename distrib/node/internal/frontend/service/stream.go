@@ -34,12 +34,17 @@ import (
 //  1. It reads the five bytes that precede a message and state its size.
 //  2. It reserves that size in the node's budget, and waits if necessary. Meanwhile, flow control
 //     stops the client after windowBytes.
-//  3. It reads the message and calls the handler.
+//  3. It reads the message, reserves more if the decoded message will be larger, and calls the
+//     handler.
 //  4. A get learns the size of a large record from the replicas, which withhold the record. It then
 //     reserves that size and runs again (memory.go).
 //  5. The reservation ends when gRPC has written the response to the connection.
 //
 // A watchdog disconnects a client that holds up other requests in step 1, 3 or 5.
+//
+// A stream may be idle for any time, so no watchdog could reclaim its request. Such a request must
+// therefore be small, and the stream's admission.Call covers it instead of the budget. A session is
+// the exception: its reservations pass to its operations.
 //
 // gRPC fills the window of every stream, and offers no limit on their sum. A stream that the server
 // is reading holds next to nothing, so a window is accounted for only while the server does not
@@ -54,6 +59,12 @@ const (
 	maxMemoryWait = 5 * time.Second
 	// maxQueuedBytes is the size of the largest message that a session leaves in gRPC's send queue.
 	maxQueuedBytes = 32 << 10
+
+	// maxStreamRequestBytes limits a request of a stream other than a session.
+	maxStreamRequestBytes = 16 << 10
+	// maxControlRequestBytes limits the other requests that carry no values. An error message or
+	// the audit log may quote them at several times their size.
+	maxControlRequestBytes = 1 << 20
 
 	// CallBytes is the memory of a call with a single request, apart from its messages.
 	CallBytes = 16 << 10
@@ -76,31 +87,41 @@ func (g Gate) Wrap(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	wrapped.Methods, wrapped.Streams = nil, slices.Clone(desc.Streams)
 	for i, m := range desc.Streams {
 		wrapped.Streams[i].Handler = func(srv any, inner grpc.ServerStream) error {
-			s, err := g.newStream(inner, m.ClientStreams)
+			bytes := CallBytes + maxStreamRequestBytes
+			if m.ClientStreams {
+				bytes = sessionBytes
+			}
+			s, err := g.newStream(inner, bytes)
 			if err != nil {
 				return err
 			}
 			defer s.call.End()
+			s.clientStream, s.maxRequestBytes = m.ClientStreams, maxStreamRequestBytes
+			if "/"+desc.ServiceName+"/"+m.StreamName == api.KV_Session_FullMethodName {
+				s.maxRequestBytes = api.MaxRequestBytes
+			}
 			// Administrative streams may pause for as long as they like. They are few.
 			s.timeSends = desc.ServiceName == api.KV_ServiceDesc.ServiceName
 			// Reflection is open to every client, and stops reading while the client does not.
 			if m.ClientStreams && strings.HasPrefix(desc.ServiceName, "grpc.") {
 				s.setBacklog(windowBytes)
 			}
-			if !m.ClientStreams {
-				defer s.request.Release()
-			}
 			return m.Handler(srv, s)
 		}
 	}
 	for _, m := range desc.Methods {
+		limit := maxControlRequestBytes
+		if desc.ServiceName == api.KV_ServiceDesc.ServiceName || "/"+desc.ServiceName+"/"+m.MethodName == api.Backup_Import_FullMethodName {
+			limit = api.MaxRequestBytes
+		}
 		wrapped.Streams = append(wrapped.Streams, grpc.StreamDesc{StreamName: m.MethodName, Handler: func(srv any, inner grpc.ServerStream) error {
-			s, err := g.newStream(inner, false)
+			s, err := g.newStream(inner, CallBytes)
 			if err != nil {
 				return err
 			}
 			defer s.call.End()
 			defer s.request.Release()
+			s.maxRequestBytes = limit
 			response, err := m.Handler(srv, s.ctx, s.RecvMsg, nil)
 			if err != nil {
 				return err
@@ -135,6 +156,8 @@ type gatedStream struct {
 	clientStream bool
 	timeSends    bool
 
+	maxRequestBytes int
+
 	// request covers the latest message. After RecvMsg into a RawMessage, the caller releases it.
 	request         admission.Reservation
 	header          [5]byte
@@ -143,18 +166,14 @@ type gatedStream struct {
 
 type streamKey struct{}
 
-// newStream admits a call. The caller must end the stream's call.
-func (g Gate) newStream(inner grpc.ServerStream, clientStream bool) (*gatedStream, error) {
+// newStream admits a call of the given size. The caller must end the stream's call.
+func (g Gate) newStream(inner grpc.ServerStream, bytes int) (*gatedStream, error) {
 	from, _ := peer.FromContext(inner.Context()) // the context of every call has a peer
-	bytes := CallBytes
-	if clientStream {
-		bytes = sessionBytes
-	}
 	call, err := admission.Begin(from.Addr, bytes)
 	if err != nil {
 		return nil, g.Refuse(err)
 	}
-	s := &gatedStream{ServerStream: inner, gate: g, from: from.Addr, call: call, clientStream: clientStream, request: g.Memory.Reservation()}
+	s := &gatedStream{ServerStream: inner, gate: g, from: from.Addr, call: call, request: g.Memory.Reservation()}
 	s.ctx = context.WithValue(inner.Context(), streamKey{}, s)
 	s.reader, _ = grpc.ServerTransportStreamFromContext(s.ctx).(messageReader)
 	if s.reader != nil && s.reader.RecvCompress() != "" {
@@ -223,9 +242,9 @@ func (s *gatedStream) RecvMsg(m any) error {
 	}
 	data, err := s.receive()
 	if err == nil {
-		err = decodeMessage(data, m)
+		err = s.decode(data, m)
 	}
-	if s.clientStream && (err != nil || !raw) {
+	if s.clientStream && err != nil {
 		s.request.Release()
 	}
 	switch _, ok := status.FromError(err); {
@@ -311,8 +330,16 @@ func (s *gatedStream) discard(size int) {
 
 // admit reserves memory for a message, of which pinned bytes are buffered while it waits.
 func (s *gatedStream) admit(size, pinned int) error {
-	if size > api.MaxRequestBytes {
-		return status.Errorf(codes.ResourceExhausted, "received message larger than max (%d bytes, the limit is %d)", size, api.MaxRequestBytes)
+	if size > s.maxRequestBytes {
+		return status.Errorf(codes.ResourceExhausted, "received message larger than max: the request has %d bytes, the limit is %d", size, s.maxRequestBytes)
+	}
+	return s.reserve(size, pinned)
+}
+
+// reserve is like admit, without the method's limit.
+func (s *gatedStream) reserve(size, pinned int) error {
+	if s.maxRequestBytes == maxStreamRequestBytes { // see the overview
+		return nil
 	}
 	if !s.clientStream {
 		if err := waitForMemory(s.ctx, &s.request, size, pinned); err != nil {
@@ -345,7 +372,7 @@ func (s *gatedStream) decompress(data mem.BufferSlice) (mem.Buffer, error) {
 	}
 	var size int64
 	err := read(func(r io.Reader) (err error) {
-		size, err = io.Copy(io.Discard, io.LimitReader(r, api.MaxRequestBytes+1))
+		size, err = io.Copy(io.Discard, io.LimitReader(r, int64(s.maxRequestBytes)+1))
 		return err
 	})
 	if err == nil {
@@ -361,23 +388,35 @@ func (s *gatedStream) decompress(data mem.BufferSlice) (mem.Buffer, error) {
 	})
 }
 
-// decodeMessage decodes data into m, and frees data.
-func decodeMessage(data mem.Buffer, m any) error {
+// decode decodes data into m, and frees data.
+func (s *gatedStream) decode(data mem.Buffer, m any) error {
 	defer data.Free()
-	field := ""
-	switch m.(type) {
-	case *api.BatchGetRequest:
-		field = "gets"
-	case *api.BatchPutRequest:
-		field = "puts"
-	}
-	// A decoded entry can be a hundred times larger than its encoding, so count the entries first.
-	if field != "" {
-		if n := rpcutil.CountEntries(data.ReadOnlyData()); n > api.MaxBatchKeys {
-			return statusOf(tooManyKeys(field, n))
+	if m, ok := m.(proto.Message); ok {
+		if err := s.admitDecoded(data.ReadOnlyData(), m); err != nil {
+			return err
 		}
 	}
 	return rpcutil.Codec{}.Unmarshal(mem.BufferSlice{data}, m)
+}
+
+// admitDecoded reserves memory for the nested messages and lists of a request with the type of m.
+func (s *gatedStream) admitDecoded(message []byte, m proto.Message) error {
+	p, err := rpcutil.Measure(message, m.ProtoReflect().Descriptor())
+	if err != nil {
+		return err
+	}
+	if p.Entries > api.MaxBatchKeys {
+		switch m.(type) {
+		case *api.BatchGetRequest:
+			return statusOf(tooManyKeys("gets", p.Entries))
+		case *api.BatchPutRequest:
+			return statusOf(tooManyKeys("puts", p.Entries))
+		}
+	}
+	if p.Bytes > api.MaxRequestBytes {
+		return status.Errorf(codes.ResourceExhausted, "the entries of the request decode to %d bytes, the limit is %d", p.Bytes, api.MaxRequestBytes)
+	}
+	return s.reserve(int(p.Bytes), len(message))
 }
 
 // SendMsg implements grpc.ServerStream. It returns only when a large message has left the node's

@@ -300,3 +300,43 @@ func TestBatchGetWaitsAgainForGrownResults(t *testing.T) {
 	require.Len(t, values(r.Results[1])[0], size)
 	c.requireIdle(t)
 }
+
+// TestRequestsReserveTheirDecodedSize sends requests that take more memory than their decoded
+// fields or their encodings suggest.
+func TestRequestsReserveTheirDecodedSize(t *testing.T) {
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
+	release := c.exhaustMemory(t)
+	var g errgroup.Group
+	g.Go(func() error {
+		_, err := c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: make([]*api.PutRequest, api.MaxBatchKeys)})
+		return err
+	})
+	awaitMemory(t, c.server.opts.Memory, func(_, waiters int) bool { return waiters == 1 })
+	release()
+	require.NoError(t, g.Wait())
+	c.requireIdle(t)
+
+	// The short key replaces the long one, but keeps its buffer.
+	q := &api.GetRequest{Key: make([]byte, 1<<20)}
+	short, err := (&api.GetRequest{Key: []byte("k")}).MarshalVT()
+	require.NoError(t, err)
+	q.ProtoReflect().SetUnknown(short)
+	release = c.hold("k")
+	s := c.session(t)
+	require.NoError(t, s.Send(get(q)))
+	require.NoError(t, s.Send(getOf(2, "other")))
+	require.EqualValues(t, 2, s.next(t).Id) // the session has finished with the first message
+	held, _ := c.server.opts.Memory.Usage()
+	release()
+	require.Greater(t, held, len(q.Key))
+}
+
+func TestRequestsOfOneMessageAreLimited(t *testing.T) {
+	s, err := newCluster(t, 3, Limits{}).client.Session(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, s.Send(batchOf(make([]*api.SessionRequest, maxMessageRequests+1)...)))
+	for err == nil {
+		_, err = s.Recv()
+	}
+	require.ErrorContains(t, err, "the batch has more than")
+}

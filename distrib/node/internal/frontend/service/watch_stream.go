@@ -15,8 +15,6 @@ import (
 const (
 	// watchHeartbeat is the interval at which a watch stream shows that the node is alive.
 	watchHeartbeat = time.Second
-	// maxWatchRequestBytes bounds the request that a stream holds outside the memory budget.
-	maxWatchRequestBytes = 16 << 10
 	// Once a send has blocked for blockedSendDelay, the unread requests count as a backlog.
 	blockedSendDelay = 100 * time.Millisecond
 )
@@ -79,8 +77,6 @@ func (w *watchStream) receive(requests chan<- *api.WatchRequest) error {
 			return nil
 		case err != nil:
 			return err
-		case q.SizeVT() > maxWatchRequestBytes:
-			return statusOf(w.server.watchFailure(invalid("the request has %d bytes, want at most %d", q.SizeVT(), maxWatchRequestBytes)))
 		}
 		select {
 		case requests <- q:

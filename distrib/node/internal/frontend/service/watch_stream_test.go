@@ -15,7 +15,7 @@ import (
 func TestLargeWatchRequestIsRefused(t *testing.T) {
 	s, err := newCluster(t, 3, Limits{}).client.Watch(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, s.Send(&api.WatchRequest{Id: 1, Key: make([]byte, maxWatchRequestBytes)}))
+	require.NoError(t, s.Send(&api.WatchRequest{Id: 1, Key: make([]byte, maxStreamRequestBytes)}))
 	_, err = s.Recv()
 	require.ErrorContains(t, err, "the request has")
 }

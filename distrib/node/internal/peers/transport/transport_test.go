@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -20,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
 
 // echo is a Handler that derives each reply from the request. If do is set, it supplies the error.
@@ -425,6 +427,23 @@ func FuzzFrames(f *testing.F) {
 			_ = decodeFailure(f, "n")
 			return nil
 		})
+	})
+}
+
+// FuzzBatch checks that the codec agrees with the generated decoder.
+func FuzzBatch(f *testing.F) {
+	for _, seed := range []string{"", "\x08\x05\x12\x02ab", "\x12\x01a\x08\x01\x12\x00\x08\x02", "\x0a\x00\x10\x01\x1b\x12\x01a\x1c", "\x12\x05a"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var got inBatch
+		var want peer.Batch
+		err := got.decode(b)
+		if proto.Unmarshal(b, &want) == nil {
+			require.NoError(t, err)
+			require.Equal(t, want.Epoch, got.epoch)
+			require.Equal(t, string(want.Frames), string(got.frames))
+		}
 	})
 }
 
