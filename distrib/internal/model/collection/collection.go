@@ -43,7 +43,8 @@ func Compare(a, b Member) int {
 // format. Validate checks that, and so does every node that receives the data.
 func Encode(t distrib.Type, members []Member) ([]byte, error) { return Rest{}.Encode(t, members) }
 
-// Encode is like the function Encode, for the collection that has members in the gap of r.
+// Encode is like the function Encode, for the collection that has members in the gap of r. In a
+// sorted set, they go where their scores belong.
 func (r Rest) Encode(t distrib.Type, members []Member) ([]byte, error) {
 	size := lengthBytes + len(r.before) + len(r.after)
 	for _, m := range members {
@@ -53,8 +54,10 @@ func (r Rest) Encode(t distrib.Type, members []Member) ([]byte, error) {
 		}
 	}
 	data := binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(r.count+len(members)))
-	data = append(data, r.before...)
 	for _, m := range members {
+		if r.count > 0 {
+			data = r.movePreceding(t, data, m)
+		}
 		data = appendString(data, m.Name)
 		switch t {
 		case distrib.TypeHash:
@@ -63,7 +66,7 @@ func (r Rest) Encode(t distrib.Type, members []Member) ([]byte, error) {
 			data = binary.BigEndian.AppendUint64(data, math.Float64bits(m.Score))
 		}
 	}
-	return append(data, r.after...), nil
+	return append(append(data, r.before...), r.after...), nil
 }
 
 // overhead returns the size of an empty member.

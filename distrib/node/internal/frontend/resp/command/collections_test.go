@@ -80,10 +80,13 @@ func TestLimitsOfCollections(t *testing.T) {
 // These commands once reserved most of a node's budget for one collection of tiny members.
 func TestFrequentCommandsDecodeOneMember(t *testing.T) {
 	for typ, lines := range map[distrib.Type][]string{
-		distrib.TypeHash:      {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0"},
-		distrib.TypeSet:       {"scard k", "sismember k a", "sadd k a", "sadd k NEW", "srem k a"},
-		distrib.TypeSortedSet: {"zcard k", "zscore k a", "zrem k a"},
-		distrib.TypeList:      {"llen k", "lpushx k a b", "rpush k a b"},
+		distrib.TypeHash: {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0"},
+		distrib.TypeSet:  {"scard k", "sismember k a", "sadd k a", "sadd k NEW", "srem k a"},
+		distrib.TypeSortedSet: {
+			"zcard k", "zscore k a", "zrem k a", "zpopmin k", "zpopmax k",
+			"zincrby k 500 a", "zincrby k -500 qq", "zincrby k -2000 ra", "zincrby k 0.5 a", "zadd k 7 NEW", "zadd k gt 5000 a", "zadd k xx 1 NEW",
+		},
+		distrib.TypeList: {"llen k", "lpushx k a b", "rpush k a b", "lpop k", "rpop k"},
 	} {
 		for _, line := range lines {
 			e := numberedCollection(t, typ, 1000)

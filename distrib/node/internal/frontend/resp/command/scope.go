@@ -7,10 +7,13 @@ import "github.com/cambiumdb/cambium/distrib/internal/model/collection"
 type scope uint8
 
 const (
-	allMembers  scope = iota
-	namedMember       // the member that the first argument names
-	beforeHead        // no member; new ones become the first
-	afterTail         // no member; new ones become the last
+	allMembers   scope = iota
+	namedMember        // the member that the first argument names
+	scoredMember       // the member that the last argument names
+	firstMember
+	lastMember
+	beforeHead // no member; new ones become the first
+	afterTail  // no member; new ones become the last
 )
 
 // scopeOf returns the scope of a command. args are the arguments that follow the key.
@@ -28,6 +31,18 @@ func scopeOf(name string, args [][]byte) scope {
 		if len(args) == 2 {
 			return namedMember
 		}
+	case "zadd", "zincrby":
+		if len(args) <= 3 { // one score, one member and at most one option
+			return scoredMember
+		}
+	case "lpop", "zpopmin":
+		if len(args) == 0 {
+			return firstMember
+		}
+	case "rpop", "zpopmax":
+		if len(args) == 0 {
+			return lastMember
+		}
 	}
 	return allMembers
 }
@@ -39,6 +54,12 @@ func (s scope) decode(c *members, data []byte, args [][]byte) (err error) {
 		c.list, err = collection.Decode(c.typ, data)
 	case namedMember:
 		c.list, c.rest, err = collection.Cut(c.typ, data, args[0])
+	case scoredMember:
+		c.list, c.rest, err = collection.Cut(c.typ, data, args[len(args)-1])
+	case firstMember:
+		c.list, c.rest, err = collection.CutAt(c.typ, data, 0)
+	case lastMember:
+		c.list, c.rest, err = collection.CutAt(c.typ, data, collection.Len(data)-1)
 	case beforeHead:
 		c.rest = collection.CutHead(data)
 	case afterTail:
