@@ -16,8 +16,9 @@ import (
 const (
 	// maxParallelKeys limits the keys on which one command operates at a time.
 	maxParallelKeys = 32
-	// maxApplyTime is the time after which a batch leaves its remaining requests to another write.
-	maxApplyTime = 50 * time.Millisecond
+	// The requests that share a write may run for minApplyTime, plus the transfer time of the
+	// value, up to maxApplyTime. The remaining ones are left to another write.
+	minApplyTime, maxApplyTime = 50 * time.Millisecond, 300 * time.Millisecond
 
 	errShuttingDown command.Error = "TRYAGAIN the node is shutting down"
 )
@@ -38,7 +39,7 @@ type operation struct {
 
 // run is like op.apply, but it also reserves the old value and the reply. After an error, k is
 // unchanged.
-func (op *operation) run(k *state, reserve reserveFunc) (command.Reply, error) {
+func (op *operation) run(k *state, reserve, reserveReply reserveFunc) (command.Reply, error) {
 	next := *k
 	reply, err := op.apply(&next, func(bytes int) error { return reserve(len(k.Value) + bytes) })
 	switch {
@@ -47,7 +48,7 @@ func (op *operation) run(k *state, reserve reserveFunc) (command.Reply, error) {
 	case reply.Size() > command.MaxReplyBytes:
 		return command.Null, command.ErrReplyTooLarge
 	}
-	if err := reserve(reply.Size()); err != nil { // for its encoding
+	if err := reserveReply(reply.Size()); err != nil { // for its encoding
 		return command.Null, err
 	}
 	if next.Written {
@@ -141,8 +142,8 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 	count := 0
 	err = claims[0].retry(func() error {
 		count = len(requests) // a failed read ends all of them
-		return c.apply(shared, change{claims[0].reserve, func(k *state) (err error) {
-			count, err = runRequests(requests, claims, k)
+		return c.apply(shared, change{memory: &claims[0], mayWait: true, apply: func(k *state, w workspace) (err error) {
+			count, err = runRequests(requests, claims, k, w)
 			return err
 		}})
 	})
@@ -156,12 +157,12 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 }
 
 // runRequests applies the first request to k, and further ones until one is short of memory or
-// maxApplyTime has passed. It returns their number, or 1 and the error of the first. The error of a
-// later request becomes its reply.
-func runRequests(requests []*request, claims []claim, k *state) (count int, err error) {
-	began := time.Now()
+// their share of the time has passed. It returns their number, or 1 and the error of the first. The
+// error of a later request becomes its reply. A request's claim needs to cover only its reply.
+func runRequests(requests []*request, claims []claim, k *state, w workspace) (count int, err error) {
+	began, limit := time.Now(), min(minApplyTime+transferTime(&k.Entry), maxApplyTime)/time.Duration(w.changes)
 	for i, r := range requests {
-		r.reply, err = r.op.run(k, claims[i].reserve)
+		r.reply, err = r.op.run(k, w.reserve, claims[i].reserve)
 		switch {
 		case err != nil && i == 0:
 			return 1, err
@@ -170,7 +171,7 @@ func runRequests(requests []*request, claims []claim, k *state) (count int, err 
 		case err != nil:
 			r.reply = command.ErrorReply(err)
 		}
-		if time.Since(began) > maxApplyTime {
+		if time.Since(began) > limit {
 			return i + 1, nil
 		}
 	}
@@ -184,7 +185,7 @@ func (c *conn) apply(op operation, ch change) error {
 	}
 	e, _ := c.server.store.emptyEntry() // PING must work on a node whose clock is wrong
 	e.Now = cmp.Or(e.Now, time.Now().UnixMilli())
-	return ch.apply(&state{Entry: e})
+	return ch.apply(&state{Entry: e}, workspace{ch.memory.reserve, 1})
 }
 
 // applyAt is like store.apply, for this connection. A key of an admitted command keeps its
@@ -220,7 +221,7 @@ func (c *conn) executeParts(r *request) (command.Reply, error) {
 	var replyBytes atomic.Int64
 	runPart := func(at location, memory *claim) error {
 		size := 0
-		err := c.applyAt(at, &r.op, change{memory.reserve, func(k *state) error {
+		err := c.applyAt(at, &r.op, change{memory: memory, apply: func(k *state, _ workspace) error {
 			valueBytes := len(k.Value)
 			size = 0
 			for _, i := range positions[at] {

@@ -148,11 +148,12 @@ func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		service := &scriptedService{}
 		s := store{retries: retry.NewThrottler(), service: service, now: func() (time.Time, error) { return time.Now(), nil }}
-		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{apply: func(k *state) error {
+		memory := &claim{memory: &commandMemory{}}
+		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{memory: memory, apply: func(k *state, _ workspace) error {
 			k.Written = true
 			return nil
 		}}}
-		slow := &queuedUpdate{deadline: write.deadline, change: change{apply: func(*state) error {
+		slow := &queuedUpdate{deadline: write.deadline, change: change{memory: memory, apply: func(*state, workspace) error {
 			time.Sleep(commandTimeout)
 			return nil
 		}}}

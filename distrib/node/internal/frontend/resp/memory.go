@@ -23,6 +23,9 @@ import (
 //
 // A later command keeps its memory until the first one has finished. The later commands of all
 // pipelines therefore share only a small part of the budget, and cannot starve the first ones.
+//
+// The commands that share a read and a write run one at a time. One of them therefore reserves the
+// working memory for all, and the others reserve only their replies (update.go).
 
 // pipelinedBytes is the budget for all commands that are not the first of their pipeline.
 const pipelinedBytes = 8 << 20
@@ -95,8 +98,13 @@ func (m *commandMemory) await(bytes int) error {
 	if err := m.pipeline.awaitTurn(m); err != nil {
 		return err
 	}
+	return m.grow(m.server.closing, bytes)
+}
+
+// grow is like await, for the first command of a pipeline. It fails if ctx ends.
+func (m *commandMemory) grow(ctx context.Context, bytes int) error {
 	m.becomeFirst()
-	ctx, cancel := context.WithTimeout(m.server.closing, commandTimeout-m.waited)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout-m.waited)
 	defer cancel()
 	// The margin keeps a command that grows in small increments from waiting for each.
 	total, began := m.claimed+bytes, time.Now()
@@ -106,6 +114,13 @@ func (m *commandMemory) await(bytes int) error {
 		return command.Errorf("TRYAGAIN %v", err)
 	}
 	return nil
+}
+
+// reserved returns the size of the reservation.
+func (m *commandMemory) reserved() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.reservation.Bytes()
 }
 
 // claim is the part of a commandMemory that one step uses. It is not safe for concurrent use.

@@ -76,7 +76,7 @@ func (s *mapService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequ
 		if r.Swapped = string(old.Context) == string(q.GetExpectContext()); !r.Swapped {
 			return nil
 		}
-		return &api.Sibling{Value: q.Value, Deleted: q.Delete}
+		return &api.Sibling{Value: q.Value, Type: q.Type, Deleted: q.Delete}
 	})
 	return r, nil
 }

@@ -105,7 +105,7 @@ func (c *conn) storeScript(sha string, source []byte) error {
 	}
 	ctx, cancel := context.WithTimeout(s.closing, commandTimeout)
 	defer cancel()
-	err := s.store.apply(ctx, location{scriptNamespace, scriptPrefix + sha}, linearizable, command.Overwrite, change{apply: func(k *state) error {
+	err := s.store.apply(ctx, location{scriptNamespace, scriptPrefix + sha}, linearizable, command.Overwrite, change{apply: func(k *state, _ workspace) error {
 		k.Exists, k.Value, k.Written = true, source, true
 		return nil
 	}}, time.Now().Add(commandTimeout))

@@ -261,8 +261,16 @@ func isUnknown(err error) bool {
 
 // change is a function of a key's state.
 type change struct {
-	reserve reserveFunc // for reading the state; may be nil for command.Overwrite
-	apply   func(*state) error
+	memory *claim // for reading and computing states; may be nil for command.Overwrite
+	// mayWait lets an update wait for memory. No other step of the command may run meanwhile.
+	mayWait bool
+	apply   func(*state, workspace) error
+}
+
+// workspace is the memory and the time that the changes of one read and write share.
+type workspace struct {
+	reserve reserveFunc // for the state, and for all that a change drops when it returns
+	changes int
 }
 
 // apply runs ch on the state of a key, and stores the result if ch has written. It uses the
@@ -277,13 +285,13 @@ func (s *store) apply(ctx context.Context, at location, level *api.Level, access
 	} else {
 		readCtx, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
-		k, err = s.get(readCtx, at, level, ch.reserve)
+		k, err = s.get(readCtx, at, level, ch.memory.reserve)
 	}
 	if err != nil {
 		return err
 	}
 	// A delete is also sent if the key seems absent, because the read may have missed a value.
-	if err := ch.apply(&k); err != nil || (!k.Written && access != command.Delete) {
+	if err := ch.apply(&k, workspace{ch.memory.reserve, 1}); err != nil || (!k.Written && access != command.Delete) {
 		return err
 	}
 	return s.overwrite(ctx, at, level, &k.Entry, deadline)

@@ -166,7 +166,8 @@ func (t *transaction) apply(k *state, reserve reserveFunc) (command.Reply, error
 			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2 s; nothing was written")
 		}
 		var err error
-		if replies[i], err = op.run(k, func(bytes int) error { return reserve(size + bytes) }); err != nil {
+		reserveMore := func(bytes int) error { return reserve(size + bytes) }
+		if replies[i], err = op.run(k, reserveMore, reserveMore); err != nil {
 			return command.Null, err
 		}
 		size += replies[i].Size()

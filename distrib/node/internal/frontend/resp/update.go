@@ -2,6 +2,7 @@ package resp
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -23,6 +24,11 @@ import (
 //
 // A batch reads the key after all of its updates have arrived, and answers them only after its
 // swap. All of them can therefore take effect at that swap, or at the read if none of them writes.
+//
+// A batch also shares its working memory, which one of its updates lends it. If none can, they
+// leave the queue and wait for memory, so that they do not hold up cheaper updates. The first to
+// get memory ends the waits of the others, and they return to the queue together. They would
+// otherwise get the memory, and write, one at a time.
 
 const (
 	// swapsBeforeReserving is the number of failed swaps after which a batch numbers its attempts,
@@ -45,23 +51,26 @@ type queuedUpdate struct {
 	ended    bool
 	wrote    bool // in the latest run of its batch
 	err      error
+
+	stopWaiting func() // ends the wait for memory, and returns once it has ended
 }
 
 // updateQueues holds the updates that wait for each key. A key has an entry while it has a leader.
 type updateQueues struct {
 	mu      sync.Mutex
 	waiting map[location][]*queuedUpdate
+	short   map[location][]*queuedUpdate // those that wait for memory instead
 }
 
-// add queues u, and reports whether u must lead.
-func (q *updateQueues) add(at location, u *queuedUpdate) (leads bool) {
+// add queues updates, and reports whether the first one must lead.
+func (q *updateQueues) add(at location, updates ...*queuedUpdate) (leads bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.waiting == nil {
 		q.waiting = map[location][]*queuedUpdate{}
 	}
 	queue, busy := q.waiting[at]
-	q.waiting[at] = append(queue, u)
+	q.waiting[at] = append(queue, updates...)
 	return !busy
 }
 
@@ -90,13 +99,31 @@ func (q *updateQueues) wakeNextLeader(at location) {
 // A batch runs with the permissions of its leader, so the caller must have checked that its own
 // client may write the key.
 func (s *store) update(ctx context.Context, at location, ch change, deadline time.Time) error {
-	u := &queuedUpdate{change: ch, deadline: deadline, wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
-	if !s.queues.add(at, u) {
-		<-u.wake
-		if u.ended {
+	for lacks := 0; ; {
+		u := &queuedUpdate{change: ch, deadline: deadline, wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
+		group := []*queuedUpdate{u}
+		if lacks > 0 {
+			var err error
+			if group, err = s.queues.awaitMemory(at, u, lacks); err != nil {
+				return err
+			}
+		}
+		if len(group) == 0 || !s.queues.add(at, group...) {
+			<-u.wake
+		}
+		if !u.ended {
+			s.lead(ctx, at, u)
+		}
+		shortage, isShared := errors.AsType[sharedShortage](u.err)
+		if m := ch.memory.memory; !isShared || !ch.mayWait || !m.pipeline.isFirst(m) {
 			return u.err
 		}
+		lacks, deadline = int(shortage.shortageError), u.deadline
 	}
+}
+
+// lead runs the batch that starts with u.
+func (s *store) lead(ctx context.Context, at location, u *queuedUpdate) {
 	batch := s.queues.take(at)
 	if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.admitted }) {
 		ctx = admission.WithContinuation(ctx)
@@ -117,19 +144,14 @@ func (s *store) update(ctx context.Context, at location, ch change, deadline tim
 			close(member.wake)
 		}
 	}
-	return u.err
 }
 
 // runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
 func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate, cutoff service.Cutoff) error {
-	read, err := s.get(ctx, at, linearizable, func(bytes int) error {
-		if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.reserve(bytes) == nil }) {
-			return nil
-		}
-		return shortageError(bytes)
-	})
+	w := workspace{borrowFrom(batch), len(batch)}
+	read, err := s.get(ctx, at, linearizable, w.reserve)
 	for swaps := 0; err == nil; {
-		k, deadline := applyBatch(batch, read, cutoff)
+		k, deadline := applyBatch(batch, read, w, cutoff)
 		if !k.Written {
 			return nil
 		}
@@ -150,7 +172,7 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 // applyBatch applies the updates that have neither failed nor timed out. It returns the new state,
 // and the deadline of the first update that has written. If a flush with the given cutoff has not
 // reached the value yet, the first update deletes it.
-func applyBatch(batch []*queuedUpdate, k state, cutoff service.Cutoff) (_ state, deadline time.Time) {
+func applyBatch(batch []*queuedUpdate, k state, w workspace, cutoff service.Cutoff) (_ state, deadline time.Time) {
 	for _, u := range batch {
 		if u.err == nil && time.Until(u.deadline) < minSwapTime {
 			u.err = errContended
@@ -164,7 +186,7 @@ func applyBatch(batch []*queuedUpdate, k state, cutoff service.Cutoff) (_ state,
 		if isFlushed {
 			next.Entry = command.Entry{Now: k.Now}
 		}
-		u.err = u.apply(&next)
+		u.err = u.apply(&next, w)
 		next.Written = next.Written || isFlushed
 		if u.wrote = next.Written && u.err == nil; !u.wrote {
 			continue
