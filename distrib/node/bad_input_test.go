@@ -273,6 +273,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	protocol := fmt.Sprint(version.Supported().Max)
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
+		compressor                               string
 		send                                     []byte
 		code                                     codes.Code
 		want                                     string // expected in the stream's status
@@ -286,6 +287,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "number", number: "0", want: `node "n9" sent the invalid node ID "0", want a positive integer`, code: codes.FailedPrecondition},
 		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},
 		{name: "no protobuf", send: []byte("garbage"), want: "batch: ", code: codes.Internal},
+		{name: "compressed", compressor: "gzip", send: batch(1, 0, 0), want: "must not be compressed", code: codes.Unimplemented},
 		{name: "short frame", send: batch(1, 0, 0), want: "truncated frame: got 2 bytes, need 4 for the length", code: codes.InvalidArgument},
 		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, reserve, 1, 0),
 			want: "invalid frame length 4294967295 with 3 bytes available", code: codes.InvalidArgument},
@@ -316,10 +318,10 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 			}
 			md.Set("cambium-name", "n9")
 			stream, err := conn.NewStream(metadata.NewOutgoingContext(ctx, md), &peer.Peer_ServiceDesc.Streams[0],
-				peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(rawCodec{}))
+				peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(rawCodec{}), grpc.UseCompressor(test.compressor))
 			require.NoError(t, err)
 			if test.send != nil {
-				require.NoError(t, stream.SendMsg(&test.send))
+				_ = stream.SendMsg(&test.send) // RecvMsg reports a failure
 			}
 			var response []byte
 			err = stream.RecvMsg(&response)

@@ -237,7 +237,14 @@ func (s *gatedStream) watchdog(w **admission.Watchdog) *admission.Watchdog {
 // RecvMsg implements grpc.ServerStream.
 func (s *gatedStream) RecvMsg(m any) error {
 	_, raw := m.(*rpcutil.RawMessage)
-	if _, message := m.(proto.Message); s.reader == nil || (!raw && !message) { // the peer transport has its own limits
+	_, message := m.(proto.Message)
+	switch {
+	case s.reader == nil:
+		return s.ServerStream.RecvMsg(m)
+	case raw || message:
+	case s.reader.RecvCompress() != "" && s.reader.RecvCompress() != encoding.Identity:
+		return status.Error(codes.Unimplemented, "peer messages must not be compressed")
+	default: // the peer transport has its own limits, which assume that the peer has sent every byte
 		return s.ServerStream.RecvMsg(m)
 	}
 	data, err := s.receive()
