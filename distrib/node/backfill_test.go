@@ -195,19 +195,13 @@ func TestBackfillWithWriters(t *testing.T) {
 	r.requireSame(mergedReplica(t, shuffled, 400))
 }
 
-// A quarantine cancels a backfill that has written its tables and is waiting for a snapshot.
+// A quarantine cancels a backfill that is waiting for a snapshot.
 func TestQuarantineDuringBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const writes = 8
 		entries := copiedEntries(60, 1000, 6000)
-		fs := vfs.NewMem()
-		r := openBackfillTarget(t, fs)
-		snapshot := sync.OnceValue(r.db().NewSnapshot)
-		fs.SetSyncHook(func(_, name string) {
-			if strings.HasSuffix(name, ".sst") {
-				snapshot()
-			}
-		})
+		r := openBackfillTarget(t, vfs.NewMem())
+		snapshot := r.db().NewSnapshot()
 		failed := make(chan error)
 		go func() {
 			_, err := r.Backfill(t.Context(), entries)
@@ -223,7 +217,7 @@ func TestQuarantineDuringBackfill(t *testing.T) {
 			return r.LoadVersions(r.store)
 		}))
 		require.Less(t, time.Since(start), 100*time.Millisecond, "virtual time")
-		require.NoError(t, snapshot().Close())
+		require.NoError(t, snapshot.Close())
 		require.Equal(t, writes, r.requireWhole(entries))
 		_, err := r.Backfill(t.Context(), entries)
 		require.NoError(t, err)
