@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -119,6 +120,10 @@ func (f pagewiseFile) WriteAt(b []byte, off int64) (written int, _ error) {
 
 // TestKillLeavesNoMark kills a writer in the middle of writes to the WAL and to the manifest.
 func TestKillLeavesNoMark(t *testing.T) {
+	var logRecords []byte // a value may hold these, and then remain in a recycled segment
+	for num := range uint32(200) {
+		logRecords = record.AppendFragment(logRecords, num, true, true, true, nil)
+	}
 	unfinished := map[string]int{} // by the extension of the file
 	for seed := range uint64(4) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -145,6 +150,7 @@ func TestKillLeavesNoMark(t *testing.T) {
 		for i := range int64(40) {
 			value := make([]byte, rng.IntN(2<<20>>rng.IntN(10)))
 			_, _ = rand.NewChaCha8([32]byte{byte(i)}).Read(value[:len(value)/2]) // never fails
+			copy(value[len(value)/2:], logRecords)
 			sync := []engine.Sync{engine.SyncPerWrite, engine.SyncPerWrite, engine.SyncNone}[rng.IntN(3)]
 			require.NoError(t, db.Put(keyOf(i), value, &engine.WriteOptions{Sync: sync}))
 			acknowledged.Add(1)
@@ -159,7 +165,7 @@ func TestKillLeavesNoMark(t *testing.T) {
 				unfinished[path.Ext(tail.File)]++
 			}
 			if image.acknowledged > 0 {
-				_, err := db.Get(keyOf(image.acknowledged-1))
+				_, err := db.Get(keyOf(image.acknowledged - 1))
 				require.NoError(t, err, "seed %d", seed)
 			}
 			require.NoError(t, db.Close())

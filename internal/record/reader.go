@@ -354,11 +354,19 @@ const (
 // it after Next has returned io.EOF or reported damage. If Resync finds a record, Next continues
 // from there. Once the Reader has seen a recyclable fragment, Resync ignores legacy ones.
 //
-// A match may lie inside a payload, since a user's value may itself contain log records.
+// A match may lie inside a payload, since a user's value may itself contain log records. Resync
+// therefore does not search the intact fragments of a recycled file's previous use.
 func (r *Reader) Resync() (found bool, err error) {
 	budget := scanBudget
+	r.skipStale()
 	for {
-		for used := usedLen(r.block); r.pos+legacyHeaderLen <= used; r.pos++ {
+		for used := usedLen(r.block); ; r.pos++ {
+			if r.pos%pageSize == 0 {
+				r.skipStale()
+			}
+			if r.pos+legacyHeaderLen > used {
+				break
+			}
 			b := r.block[r.pos:]
 			if r.pos%pageSize == 0 { // the search skips Middle and Last fragments, but they count for Extent
 				if f, s := parseFragment(b, r.logNum); s == fragmentOK && f.partOfRecord() && (f.recyclable() || !r.sawRecyclable) {
@@ -390,5 +398,16 @@ func (r *Reader) Resync() (found bool, err error) {
 			return false, err
 		}
 		budget = scanBudget
+	}
+}
+
+// skipStale advances past the consecutive fragments of another log in the current block.
+func (r *Reader) skipStale() {
+	for {
+		f, s := parseFragment(r.block[r.pos:], r.logNum)
+		if s != fragmentStale {
+			return
+		}
+		r.pos += f.size
 	}
 }
