@@ -95,12 +95,15 @@ func FuzzDecode(f *testing.F) {
 			require.Len(t, members, collection.Len(data))
 			require.Equal(t, data, encode(t, typ, members...))
 		}
-		_, _, _ = codec.Cut(typ, data, a) // must not panic
+		table := codec.NewTable(typ, data, 0)
+		refs, err := table.Refs() // must not panic
 		if isValid {
-			found, rest, err := codec.Cut(typ, data, members[len(members)/2].Name)
 			require.NoError(t, err)
-			require.Len(t, found, 1)
-			joined, err := rest.Encode(typ, found)
+			for i, r := range refs {
+				require.Equal(t, codec.Member(members[i]), table.Member(r))
+			}
+			refs[len(refs)/2] = table.Add(codec.Member(members[len(refs)/2]))
+			joined, err := table.Encode(refs, len(refs))
 			require.NoError(t, err)
 			require.Equal(t, data, joined)
 		}

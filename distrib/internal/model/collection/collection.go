@@ -1,5 +1,5 @@
 // Package collection implements the public package distrib/collection, which documents the format.
-// It adds Rest, with which a node changes a few members without decoding the others.
+// It adds Table, with which a node changes a few members without decoding the others.
 //
 // All functions are safe for concurrent use.
 package collection
@@ -41,43 +41,41 @@ func Compare(a, b Member) int {
 
 // Encode returns the data of a collection, or ErrTooLarge. The members must follow the rules of the
 // format. Validate checks that, and so does every node that receives the data.
-func Encode(t distrib.Type, members []Member) ([]byte, error) { return Rest{}.Encode(t, members) }
-
-// Encode is like the function Encode, for the collection that has members in the gap of r. In a
-// sorted set, they go where their scores belong.
-func (r Rest) Encode(t distrib.Type, members []Member) ([]byte, error) {
-	size := lengthBytes + len(r.before) + len(r.after)
+func Encode(t distrib.Type, members []Member) ([]byte, error) {
+	size := lengthBytes
 	for _, m := range members {
-		size += overhead(t) + len(m.Name) + len(m.Value)
+		size += encodedSize(t, m)
 		if size > MaxBytes {
 			return nil, ErrTooLarge
 		}
 	}
-	data := binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(r.count+len(members)))
+	data := binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(len(members)))
 	for _, m := range members {
-		if r.count > 0 {
-			data = r.movePreceding(t, data, m)
-		}
-		data = appendString(data, m.Name)
-		switch t {
-		case distrib.TypeHash:
-			data = appendString(data, m.Value)
-		case distrib.TypeSortedSet:
-			data = binary.BigEndian.AppendUint64(data, math.Float64bits(m.Score))
-		}
+		data = appendMember(data, t, m)
 	}
-	return append(append(data, r.before...), r.after...), nil
+	return data, nil
 }
 
-// overhead returns the size of an empty member.
-func overhead(t distrib.Type) int {
+func encodedSize(t distrib.Type, m Member) int {
+	size := lengthBytes + len(m.Name) + len(m.Value)
 	switch t {
 	case distrib.TypeHash:
-		return 2 * lengthBytes
+		return size + lengthBytes
 	case distrib.TypeSortedSet:
-		return lengthBytes + scoreBytes
+		return size + scoreBytes
 	}
-	return lengthBytes
+	return size
+}
+
+func appendMember(data []byte, t distrib.Type, m Member) []byte {
+	data = appendString(data, m.Name)
+	switch t {
+	case distrib.TypeHash:
+		return appendString(data, m.Value)
+	case distrib.TypeSortedSet:
+		return binary.BigEndian.AppendUint64(data, math.Float64bits(m.Score))
+	}
+	return data
 }
 
 func appendString(data, s []byte) []byte {

@@ -36,13 +36,13 @@ func (c *pipeClient) connectAgain() net.Conn {
 	return client
 }
 
-// TestCommandsOnLargeKeyShareWrites uses a command that decodes a whole hash. With many
-// connections, the budget has room for only one such command, and two keys may compete for it.
+// TestCommandsOnLargeKeyShareWrites uses commands that need over 1 MiB. With many connections, the
+// budget has room for only one such command, and two keys may compete for it.
 func TestCommandsOnLargeKeyShareWrites(t *testing.T) {
 	const commands, room = 48, 3 << 20
 	for _, test := range []struct{ fields, keys, connections, pipeline int }{
-		{5000, 1, 1, commands}, {5000, 1, 4, commands / 4}, {70_000, 1, 1, commands / 2},
-		{5000, 1, commands, 1}, {5000, 2, commands, 1}, {5000, 2, commands / 4, 4},
+		{40_000, 1, 1, commands}, {40_000, 1, 4, commands / 4}, {70_000, 1, 1, commands / 2},
+		{40_000, 1, commands, 1}, {40_000, 2, commands, 1}, {40_000, 2, commands / 4, 4},
 	} {
 		s := newMapService()
 		for key := range test.keys {

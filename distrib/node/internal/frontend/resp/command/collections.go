@@ -25,12 +25,9 @@ var collectionCommands = map[distrib.Type]map[string]collectionSpec{
 func withCollections(specs map[string]*spec) map[string]*spec {
 	for t, commands := range collectionCommands {
 		for name, c := range commands {
-			size := func(e *Entry, args [][]byte) int { return collectionSize(scopeOf(name, args), e, args) }
+			size := func(e *Entry, args [][]byte) int { return collectionSize(name, e, args) }
 			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t, name), allocates: size, onCollection: true}
 		}
-	}
-	for _, name := range []string{"hrandfield", "srandmember", "zrandmember"} {
-		specs[name].allocates = sampleSize
 	}
 	return specs
 }
@@ -84,16 +81,20 @@ func forEachName(f collectionFunc) collectionFunc {
 }
 
 func allNames(kind Kind) collectionFunc {
-	return func(c *members, _ [][]byte) (Reply, error) { return names(kind, c.list), nil }
+	return func(c *members, _ [][]byte) (Reply, error) { return c.names(kind, c.list), nil }
 }
 
 func removeNames(c *members, args [][]byte) (Reply, error) {
-	sorted := slices.Clone(args)
-	slices.SortFunc(sorted, slices.Compare)
-	return c.resize(slices.DeleteFunc(c.list, func(m member) bool {
-		_, found := slices.BinarySearchFunc(sorted, m.Name, slices.Compare)
-		return found
-	})), nil
+	removed := make([]int, len(args))
+	for i, name := range args {
+		removed[i] = c.position(name)
+	}
+	for _, i := range removed {
+		if i >= 0 {
+			c.list[i] = ref{}
+		}
+	}
+	return c.resize(slices.DeleteFunc(c.list, func(r ref) bool { return r == ref{} })), nil
 }
 
 // scanMembers implements HSCAN, SSCAN and ZSCAN. Each call has to read the whole value, so it
@@ -108,15 +109,15 @@ func scanMembers(c *members, args [][]byte) (Reply, error) {
 		return Null, err
 	}
 	steps := int64(0)
-	for _, m := range c.list {
-		steps += int64(len(m.Name)) * int64(len(o.Pattern))
+	for _, r := range c.list {
+		steps += int64(len(c.table.Name(r))) * int64(len(o.Pattern))
 	}
 	if steps > maxMatchSteps {
 		return Null, Error("ERR the pattern is too long for this collection; use at most 256 bytes")
 	}
-	matches := slices.DeleteFunc(c.list, func(m member) bool { return !MatchGlob(o.Pattern, m.Name) })
+	matches := slices.DeleteFunc(c.list, func(r ref) bool { return !MatchGlob(o.Pattern, c.table.Name(r)) })
 	if c.typ == distrib.TypeSet {
-		return Array(Text("0"), names(KindArray, matches)), nil
+		return Array(Text("0"), c.names(KindArray, matches)), nil
 	}
 	page := c.pairs(KindArray, matches)
 	for i := range page.Items {
@@ -133,11 +134,11 @@ const maxRepeatedSamples = 100_000
 func sample(option string) collectionFunc {
 	return func(c *members, args [][]byte) (Reply, error) {
 		if len(args) == 0 {
-			return firstName(c.shuffleHead(1)), nil
+			return c.firstName(c.shuffleHead(1)), nil
 		}
 		withPairs := len(args) == 2 && option != "" && Name(args[1]) == option
 		count, err := ParseInt(args[0])
-		var chosen []member
+		var chosen []ref
 		switch {
 		case err != nil:
 			return Null, err
@@ -153,7 +154,7 @@ func sample(option string) collectionFunc {
 		case count < -maxRepeatedSamples:
 			return Null, Errorf("ERR the count is %d, but the limit is -%d", count, maxRepeatedSamples)
 		default:
-			chosen = make([]member, -count)
+			chosen = make([]ref, -count)
 			for i := range chosen {
 				chosen[i] = c.list[rand.N(len(c.list))]
 			}
@@ -161,24 +162,12 @@ func sample(option string) collectionFunc {
 		if withPairs {
 			return c.pairs(KindPairs, chosen), nil
 		}
-		return names(KindArray, chosen), nil
+		return c.names(KindArray, chosen), nil
 	}
-}
-
-// sampleSize is collectionSize plus the memory for a negative count.
-func sampleSize(e *Entry, args [][]byte) int {
-	const sampleBytes = 256
-	size := collectionSize(allMembers, e, args)
-	if len(args) > 0 && e.Exists {
-		if count, _ := ParseInt(args[0]); -maxRepeatedSamples <= count && count < 0 {
-			size += int(-count) * sampleBytes
-		}
-	}
-	return size
 }
 
 // shuffleHead moves up to count random members to the head, and returns them.
-func (c *members) shuffleHead(count int64) []member {
+func (c *members) shuffleHead(count int64) []ref {
 	chosen := c.list[:min(count, int64(len(c.list)))]
 	for i := range chosen {
 		j := i + rand.N(len(c.list)-i)

@@ -43,10 +43,13 @@ func numberedCollection(t testing.TB, typ distrib.Type, count int) Entry {
 func TestAllocatesCoversCollections(t *testing.T) {
 	many := strings.Repeat(" 1 x 2 y 3 z", 100)
 	for typ, lines := range map[distrib.Type][]string{
-		distrib.TypeHash:      {"hgetall k", "hset k" + many, "hmget k" + many, "hrandfield k -100000 withvalues", "hscan k 0"},
-		distrib.TypeSet:       {"smembers k", "sadd k" + many, "spop k 40000", "srandmember k -2000000000"},
-		distrib.TypeSortedSet: {"zrange k 0 -1 withscores", "zadd k" + many, "zpopmax k 40000", "zrandmember k -100000 withscores"},
-		distrib.TypeList:      {"lrange k 0 -1", "lpush k" + many, "lpos k a count 0", "rpop k 40000"},
+		distrib.TypeHash: {"hgetall k", "hset k" + many, "hmget k" + many, "hrandfield k -100000 withvalues", "hscan k 0", "hdel k a b"},
+		distrib.TypeSet:  {"smembers k", "sadd k" + many, "spop k 40000", "srandmember k -2000000000", "sscan k 0", "sadd k x y"},
+		distrib.TypeSortedSet: {
+			"zrange k 0 -1 withscores", "zadd k" + many, "zpopmax k 40000", "zrandmember k -100000 withscores", "zrevrange k 0 5000 withscores",
+			"zrange k 0 inf byscore withscores", "zrangebyscore k 0 inf withscores limit 5 5000", "zrangebylex k - +", "zscan k 0", "zrevrank k a",
+		},
+		distrib.TypeList: {"lrange k 0 -1", "lpush k" + many, "lpos k a count 0", "rpop k 40000", "lrange k -5000 -1", "linsert k after a b", "ltrim k 1 -1"},
 	} {
 		for _, line := range lines {
 			e := numberedCollection(t, typ, 50_000)
@@ -77,23 +80,29 @@ func TestLimitsOfCollections(t *testing.T) {
 	require.Equal(t, "1", string(reply.Bytes), "a small reply must not retain the value")
 }
 
-// These commands once reserved most of a node's budget for one collection of tiny members.
-func TestFrequentCommandsDecodeOneMember(t *testing.T) {
+// These commands once reserved most of a node's budget for one collection of tiny members, and a
+// pipeline of them was slower than the timeouts of clients.
+func TestCommandsDecodeOnlyTheirMembers(t *testing.T) {
 	for typ, lines := range map[distrib.Type][]string{
-		distrib.TypeHash: {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0"},
-		distrib.TypeSet:  {"scard k", "sismember k a", "sadd k a", "sadd k NEW", "srem k a"},
+		distrib.TypeHash: {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0", "hset k a 1 NEW 2", "hmget k a b", "hdel k a b"},
+		distrib.TypeSet:  {"scard k", "sismember k a", "sadd k a", "sadd k NEW", "srem k a", "sadd k a NEW", "smismember k a b", "spop k", "srandmember k"},
 		distrib.TypeSortedSet: {
 			"zcard k", "zscore k a", "zrem k a", "zpopmin k", "zpopmax k",
 			"zincrby k 500 a", "zincrby k -500 qq", "zincrby k -2000 ra", "zincrby k 0.5 a", "zadd k 7 NEW", "zadd k gt 5000 a", "zadd k xx 1 NEW",
+			"zadd k 900 a 1 NEW -1 qq 2000 LAST", "zrevrank k a", "zrevrange k 0 9 withscores", "zrangebyscore k 5 inf limit 0 10", "zcount k 1 500",
+			"zremrangebyrank k 0 -1000", "zremrangebyscore k 0 5", "zpopmax k 3",
 		},
-		distrib.TypeList: {"llen k", "lpushx k a b", "rpush k a b", "lpop k", "rpop k"},
+		distrib.TypeList: {
+			"llen k", "lpushx k a b", "rpush k a b", "lpop k", "rpop k", "ltrim k 0 998", "lrange k -10 -1", "lset k 5 a", "lrem k -1 a", "lpop k 5",
+		},
 	} {
 		for _, line := range lines {
 			e := numberedCollection(t, typ, 1000)
 			c, err := Parse(bytes.Fields([]byte(line)))
 			require.NoError(t, err)
 			require.Less(t, c.Allocates(&e), 3*len(e.Value), line)
-			checkScope(t, strings.Fields(line)[0], c, e)
+			checkApply(t, c, e)
+			checkWhole(t, strings.Fields(line)[0], c, e)
 		}
 	}
 }

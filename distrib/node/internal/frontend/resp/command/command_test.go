@@ -104,19 +104,19 @@ func FuzzApply(f *testing.F) {
 				e = numberedCollection(t, typ, 1+len(value)%50)
 			}
 			checkApply(t, c, e)
-			checkScope(t, Name(args[0]), c, e)
+			checkWhole(t, Name(args[0]), c, e)
 		}
 	})
 }
 
-// checkScope compares a command that decodes only a part of e with the same command on all members.
-func checkScope(t *testing.T, name string, c Call, e Entry) {
+// checkWhole compares a command that ignores the members of e with the same command on all of them.
+func checkWhole(t *testing.T, name string, c Call, e Entry) {
 	command, ok := collectionCommands[e.Type][name]
-	if !ok || scopeOf(name, c.args[1:]) == allMembers {
+	if !ok || !ignoresMembers(name) {
 		return
 	}
 	decoded := e
-	want, err := command.run.apply(e.Type, allMembers, &decoded, c.args[1:])
+	want, err := command.run.apply(e.Type, false, &decoded, c.args[1:])
 	if err != nil {
 		want = ErrorReply(err)
 	}

@@ -29,8 +29,8 @@ func allFields(c *members, _ [][]byte) (Reply, error) { return c.pairs(KindMap, 
 
 func allValues(c *members, _ [][]byte) (Reply, error) {
 	items := make([]Reply, len(c.list))
-	for i, m := range c.list {
-		items[i] = Bulk(m.Value)
+	for i, r := range c.list {
+		items[i] = Bulk(c.table.Member(r).Value)
 	}
 	return Array(items...), nil
 }
@@ -47,7 +47,6 @@ func setFields(name string) collectionFunc {
 			return Null, ArityError(name)
 		}
 		before := len(c.list)
-		c.list = slices.Grow(c.list, len(args)/2)
 		for pair := range slices.Chunk(args, 2) {
 			c.setField(pair[0], pair[1])
 		}

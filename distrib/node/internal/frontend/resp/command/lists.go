@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"slices"
 )
@@ -28,9 +29,9 @@ const errNegatedMinimum Error = "ERR value is out of range, value must between -
 
 func push(to end) collectionFunc {
 	return func(c *members, args [][]byte) (Reply, error) {
-		added := make([]member, len(args))
+		added := make([]ref, len(args))
 		for i, name := range args {
-			added[i].Name = name
+			added[i] = c.table.Add(member{Name: name})
 		}
 		at := len(c.list)
 		if to == head {
@@ -59,19 +60,19 @@ func popElements(name string, from end) collectionFunc {
 		case err != nil:
 			return Null, err
 		case len(args) == 0:
-			return firstName(c.pop(from, 1)), nil
+			return c.firstName(c.pop(from, 1)), nil
 		case len(c.list) == 0:
 			return NullArray, nil
 		default:
-			return names(KindArray, c.pop(from, count)), nil
+			return c.names(KindArray, c.pop(from, count)), nil
 		}
 	}
 }
 
 // element parses an index, and returns its element or nil.
-func (c *members) element(arg []byte) (*member, error) {
+func (c *members) element(arg []byte) (*ref, error) {
 	index, err := ParseInt(arg)
-	index = c.fromHead(index)
+	index = fromHead(index, len(c.list))
 	if err != nil || index < 0 || index >= int64(len(c.list)) {
 		return nil, err
 	}
@@ -82,35 +83,35 @@ func getElement(c *members, args [][]byte) (Reply, error) {
 	if len(c.list) == 0 { // Redis ignores the index for an absent key
 		return Null, nil
 	}
-	m, err := c.element(args[0])
-	if m == nil {
+	r, err := c.element(args[0])
+	if r == nil {
 		return Null, err
 	}
-	return Bulk(m.Name), nil
+	return Bulk(c.table.Name(*r)), nil
 }
 
 func setElement(c *members, args [][]byte) (Reply, error) {
-	m, err := c.element(args[0])
+	r, err := c.element(args[0])
 	switch {
 	case len(c.list) == 0:
 		return Null, errNoKey
 	case err != nil:
 		return Null, err
-	case m == nil:
+	case r == nil:
 		return Null, Error("ERR index out of range")
 	}
-	m.Name = args[1]
+	*r = c.table.Add(member{Name: args[1]})
 	c.changed = true
 	return OK, nil
 }
 
 func listRange(c *members, args [][]byte) (Reply, error) {
-	from, to, err := c.ranks(args)
-	return names(KindArray, c.list[from:to]), err
+	from, to, err := ranks(args, len(c.list))
+	return c.names(KindArray, c.list[from:to]), err
 }
 
 func trimList(c *members, args [][]byte) (Reply, error) {
-	from, to, err := c.ranks(args)
+	from, to, err := ranks(args, len(c.list))
 	c.changed = len(c.list) > 0 // WATCH notices even a trim that removes nothing
 	c.list = c.list[from:to]
 	return OK, err
@@ -127,7 +128,7 @@ func insertElement(c *members, args [][]byte) (Reply, error) {
 	case pivot < 0:
 		return Int(-1), nil
 	}
-	c.resize(slices.Insert(c.list, pivot+offset, member{Name: args[2]}))
+	c.resize(slices.Insert(c.list, pivot+offset, c.table.Add(member{Name: args[2]})))
 	return length(c, nil)
 }
 
@@ -143,8 +144,8 @@ func removeElements(c *members, args [][]byte) (Reply, error) {
 		slices.Reverse(c.list)
 	}
 	matches := int64(0)
-	kept := slices.DeleteFunc(c.list, func(m member) bool {
-		if !bytes.Equal(m.Name, args[1]) {
+	kept := slices.DeleteFunc(c.list, func(r ref) bool {
+		if !bytes.Equal(c.table.Name(r), args[1]) {
 			return false
 		}
 		matches++
@@ -197,11 +198,11 @@ func findElements(c *members, args [][]byte) (Reply, error) {
 	if o.rank < 0 {
 		elements = slices.Backward(c.list)
 	}
-	found := make([]int, 0, len(c.list))
+	found := make([]int, 0, min(cmp.Or(o.count, math.MaxInt64), int64(len(c.list))))
 	var compared, matches int64
-	for i, m := range elements {
+	for i, r := range elements {
 		compared++
-		if bytes.Equal(m.Name, args[0]) {
+		if bytes.Equal(c.table.Name(r), args[0]) {
 			matches++
 			if matches >= max(o.rank, -o.rank) {
 				found = append(found, i)

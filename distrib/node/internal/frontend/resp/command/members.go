@@ -12,20 +12,33 @@ import (
 // then cache a value that is missing from its full tag, and never flush it.
 const errCollectionTooLarge Error = "OOM the collection would exceed the limit of 1 MiB; nothing was changed"
 
-type member = collection.Member
+type (
+	member = collection.Member
+	ref    = collection.Ref
+)
 
-// members is a decoded collection during one command. An absent key is an empty collection.
+// members is a collection during one command. An absent key is an empty collection. A command
+// rearranges references and decodes only the members that it needs, because the commands of a
+// pipeline on a large collection would otherwise outlast the timeouts of clients.
 type members struct {
-	typ     distrib.Type
-	list    []member        // those in the scope of the command
-	rest    collection.Rest // the others
-	changed bool
+	typ      distrib.Type
+	table    collection.Table
+	list     []ref
+	unlisted int // the number of members minus len(list); see ignoresMembers
+	changed  bool
 
+	args    [][]byte
 	lookups int
-	index   map[string]int // positions by name, once there have been many lookups
+	index   map[string]int // the position of each argument or -1, once there have been many lookups
 }
 
-func (c *members) count() int { return len(c.list) + c.rest.Len() }
+func (c *members) count() int { return len(c.list) + c.unlisted }
+
+// ignoresMembers reports whether a command at most counts the existing members. One reference then
+// stands for all of them.
+func ignoresMembers(name string) bool {
+	return slices.Contains([]string{"lpush", "lpushx", "rpush", "rpushx", "hlen", "scard", "zcard", "llen"}, name)
+}
 
 // collectionFunc is a command on a collection. args are the arguments that follow the key. After an
 // error, the caller discards all changes.
@@ -34,7 +47,7 @@ type collectionFunc func(c *members, args [][]byte) (Reply, error)
 // on returns f as the named command on a key of type t.
 func (f collectionFunc) on(t distrib.Type, name string) func(*Entry, [][]byte) Reply {
 	return onType(t, func(e *Entry, args [][]byte) Reply {
-		reply, err := f.apply(t, scopeOf(name, args), e, args)
+		reply, err := f.apply(t, ignoresMembers(name), e, args)
 		if err != nil {
 			return ErrorReply(err)
 		}
@@ -42,12 +55,12 @@ func (f collectionFunc) on(t distrib.Type, name string) func(*Entry, [][]byte) R
 	})
 }
 
-func (f collectionFunc) apply(t distrib.Type, s scope, e *Entry, args [][]byte) (reply Reply, err error) {
-	c := &members{typ: t}
-	if e.Exists {
-		if err := s.decode(c, e.Value, args); err != nil {
-			return Null, err
-		}
+func (f collectionFunc) apply(t distrib.Type, asWhole bool, e *Entry, args [][]byte) (reply Reply, err error) {
+	c := &members{typ: t, table: collection.NewTable(t, e.Value, len(args)), args: args}
+	if asWhole {
+		c.list, c.unlisted = []ref{c.table.Whole()}, collection.Len(e.Value)-1
+	} else if c.list, err = c.table.Refs(); err != nil {
+		return Null, err
 	}
 	if reply, err = f(c, args); err != nil {
 		return Null, err
@@ -70,7 +83,7 @@ func (c *members) store(e *Entry) error {
 		e.delete()
 		return nil
 	}
-	data, err := c.rest.Encode(c.typ, c.list)
+	data, err := c.table.Encode(c.list, c.count())
 	if err != nil {
 		return errCollectionTooLarge
 	}
@@ -78,70 +91,53 @@ func (c *members) store(e *Entry) error {
 	return nil
 }
 
-// collectionSize implements spec.allocates for the commands on collections. It covers the decoded
-// members, their index or a reply that lists them all, and the new value.
-func collectionSize(s scope, e *Entry, args [][]byte) int {
-	const elementBytes, memberBytes = 160, 256
-	size := 0
-	for _, arg := range args {
-		size += len(arg)
-	}
-	size = 2*min(size, collection.MaxBytes) + memberBytes*len(args)
-	switch {
-	case e.Type == distrib.TypeString:
-		return size
-	case s != allMembers:
-		return size + 2*len(e.Value)
-	case e.Type == distrib.TypeList:
-		return size + 2*len(e.Value) + elementBytes*collection.Len(e.Value)
-	}
-	return size + 2*len(e.Value) + memberBytes*collection.Len(e.Value)
-}
-
-// position returns the index of the member with the given name, or -1.
+// position returns the index of the member with the given name, or -1. The name must be one of the
+// command's arguments.
 func (c *members) position(name []byte) int {
-	const maxSearches = 16 // this many linear searches cost about as much as building the index
+	const maxSearches = 4 // this many linear searches cost about as much as building the index
 	c.lookups++
 	if c.lookups <= maxSearches {
-		return slices.IndexFunc(c.list, func(m member) bool { return bytes.Equal(m.Name, name) })
+		return slices.IndexFunc(c.list, func(r ref) bool { return bytes.Equal(c.table.Name(r), name) })
 	}
 	if c.index == nil {
-		c.index = make(map[string]int, len(c.list))
-		for i, m := range c.list {
-			c.index[string(m.Name)] = i
+		c.index = make(map[string]int, len(c.args))
+		for _, arg := range c.args {
+			c.index[string(arg)] = -1
+		}
+		for i, r := range c.list {
+			if _, isArg := c.index[string(c.table.Name(r))]; isArg {
+				c.index[string(c.table.Name(r))] = i
+			}
 		}
 	}
-	if i, ok := c.index[string(name)]; ok {
-		return i
-	}
-	return -1
+	return c.index[string(name)]
 }
 
 func (c *members) find(name []byte) (member, bool) {
 	if i := c.position(name); i >= 0 {
-		return c.list[i], true
+		return c.table.Member(c.list[i]), true
 	}
 	return member{}, false
 }
 
 // put replaces the member with the name of m, or appends m.
 func (c *members) put(m member) {
-	switch i := c.position(m.Name); {
-	case i < 0:
+	i := c.position(m.Name)
+	if i < 0 {
 		if c.index != nil {
 			c.index[string(m.Name)] = len(c.list)
 		}
-		c.list = append(c.list, m)
+		c.list = append(c.list, c.table.Add(m))
 		c.changed = true
-	case c.list[i].Score != m.Score || !bytes.Equal(c.list[i].Value, m.Value):
-		c.list[i] = m
+	} else if old := c.table.Member(c.list[i]); old.Score != m.Score || !bytes.Equal(old.Value, m.Value) {
+		c.list[i] = c.table.Add(m)
 		c.changed = true
 	}
 }
 
 // resize replaces the members after an insertion or a removal. It returns the number of removed
 // members.
-func (c *members) resize(list []member) Reply {
+func (c *members) resize(list []ref) Reply {
 	removed := len(c.list) - len(list)
 	c.changed = c.changed || removed != 0
 	c.list = list
@@ -150,7 +146,7 @@ func (c *members) resize(list []member) Reply {
 }
 
 // pop removes up to count members from one end, and returns them, starting at that end.
-func (c *members) pop(from end, count int64) []member {
+func (c *members) pop(from end, count int64) []ref {
 	all := c.list
 	n := int(min(count, int64(len(all))))
 	if from == head {
@@ -169,15 +165,15 @@ type end bool
 const head, tail end = false, true
 
 // ranks parses two inclusive indexes, which count from the tail if they are negative. It returns
-// the bounds of that part of c.list.
-func (c *members) ranks(args [][]byte) (from, to int, _ error) {
+// the bounds of that part of count members.
+func ranks(args [][]byte, count int) (from, to int, _ error) {
 	first, err := ParseInt(args[0])
 	last, lastErr := ParseInt(args[1])
 	if err != nil || lastErr != nil {
 		return 0, 0, ErrNotInteger
 	}
-	first = max(c.fromHead(first), 0)
-	last = min(c.fromHead(last), int64(len(c.list)-1))
+	first = max(fromHead(first, count), 0)
+	last = min(fromHead(last, count), int64(count-1))
 	if first > last {
 		return 0, 0, nil
 	}
@@ -185,9 +181,9 @@ func (c *members) ranks(args [][]byte) (from, to int, _ error) {
 }
 
 // fromHead converts a negative index, which counts from the tail. The result may be out of range.
-func (c *members) fromHead(index int64) int64 {
+func fromHead(index int64, count int) int64 {
 	if index < 0 {
-		return index + int64(len(c.list))
+		return index + int64(count)
 	}
 	return index
 }
@@ -208,26 +204,27 @@ func parseCount(args [][]byte) (int64, error) {
 }
 
 // names returns the names of list as a reply of the given kind.
-func names(kind Kind, list []member) Reply {
+func (c *members) names(kind Kind, list []ref) Reply {
 	items := make([]Reply, len(list))
-	for i, m := range list {
-		items[i] = Bulk(m.Name)
+	for i, r := range list {
+		items[i] = Bulk(c.table.Name(r))
 	}
 	return Reply{Kind: kind, Items: items}
 }
 
 // firstName returns the name of the first member, or Null.
-func firstName(list []member) Reply {
+func (c *members) firstName(list []ref) Reply {
 	if len(list) == 0 {
 		return Null
 	}
-	return Bulk(list[0].Name)
+	return Bulk(c.table.Name(list[0]))
 }
 
 // pairs is like names, but each name is followed by its value or its score.
-func (c *members) pairs(kind Kind, list []member) Reply {
+func (c *members) pairs(kind Kind, list []ref) Reply {
 	items := make([]Reply, 0, 2*len(list))
-	for _, m := range list {
+	for _, r := range list {
+		m := c.table.Member(r)
 		items = append(items, Bulk(m.Name), c.valueOf(m))
 	}
 	return Reply{Kind: kind, Items: items}

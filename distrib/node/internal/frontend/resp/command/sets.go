@@ -1,7 +1,5 @@
 package command
 
-import "slices"
-
 var setCommands = map[string]collectionSpec{
 	"smembers":    {2, Read, allNames(KindSet)},
 	"scard":       {2, Read, length},
@@ -17,7 +15,6 @@ var setCommands = map[string]collectionSpec{
 
 func addNames(c *members, args [][]byte) (Reply, error) {
 	before := len(c.list)
-	c.list = slices.Grow(c.list, len(args))
 	for _, name := range args {
 		c.put(member{Name: name})
 	}
@@ -32,7 +29,7 @@ func popRandom(c *members, args [][]byte) (Reply, error) {
 	c.shuffleHead(count)
 	popped := c.pop(head, count)
 	if len(args) == 0 {
-		return firstName(popped), nil
+		return c.firstName(popped), nil
 	}
-	return names(KindSet, popped), nil
+	return c.names(KindSet, popped), nil
 }

@@ -47,9 +47,9 @@ func parseNameBound(arg []byte) (bound, error) {
 }
 
 // countBelow returns the number of members below b. With orEqual, it also counts those at b.
-func (b bound) countBelow(list []member, orEqual bool) int {
-	return sort.Search(len(list), func(i int) bool {
-		order := b.compare(list[i])
+func (b bound) countBelow(c *members, orEqual bool) int {
+	return sort.Search(len(c.list), func(i int) bool {
+		order := b.compare(c.table.Member(c.list[i]))
 		return order > 0 || (order == 0 && !orEqual)
 	})
 }
@@ -59,7 +59,7 @@ func (by rangeKind) find(c *members, args [][]byte) (from, to int, _ error) {
 	parse := parseScoreBound
 	switch by {
 	case byRank:
-		return c.ranks(args)
+		return ranks(args, len(c.list))
 	case byName:
 		parse = parseNameBound
 	}
@@ -68,8 +68,8 @@ func (by rangeKind) find(c *members, args [][]byte) (from, to int, _ error) {
 	if err := cmp.Or(lowErr, highErr); err != nil {
 		return 0, 0, err
 	}
-	from = low.countBelow(c.list, low.exclusive)
-	return from, max(from, high.countBelow(c.list, !high.exclusive)), nil
+	from = low.countBelow(c, low.exclusive)
+	return from, max(from, high.countBelow(c, !high.exclusive)), nil
 }
 
 func (by rangeKind) count(c *members, args [][]byte) (Reply, error) {
@@ -133,15 +133,15 @@ func (o rangeOptions) run(c *members, args [][]byte) (Reply, error) {
 	if o.withScores {
 		return c.pairs(KindPairs, selected), err
 	}
-	return names(KindArray, selected), err
+	return c.names(KindArray, selected), err
 }
 
-func (o *rangeOptions) selectMembers(c *members, ends [][]byte) ([]member, error) {
+func (o *rangeOptions) selectMembers(c *members, ends [][]byte) ([]ref, error) {
 	if o.by == byRank {
 		if o.reverse {
 			slices.Reverse(c.list)
 		}
-		from, to, err := c.ranks(ends)
+		from, to, err := ranks(ends, len(c.list))
 		return c.list[from:to], err
 	}
 	if o.reverse {

@@ -70,7 +70,6 @@ func (o addOptions) run(c *members, args [][]byte) (Reply, error) {
 	if err != nil {
 		return Null, err
 	}
-	c.list = slices.Grow(c.list, len(updates))
 	count := int64(0)
 	newScore := Null
 	for _, m := range updates {
@@ -95,11 +94,30 @@ func (o addOptions) run(c *members, args [][]byte) (Reply, error) {
 		}
 		c.put(m)
 	}
-	slices.SortFunc(c.list, collection.Compare)
+	c.sortAdded()
 	if o.incr {
 		return newScore, nil
 	}
 	return Int(count), nil
+}
+
+// sortAdded restores the order of a sorted set after calls of put.
+func (c *members) sortAdded() {
+	compare := func(a, b ref) int { return collection.Compare(c.table.Member(a), c.table.Member(b)) }
+	added, kept := make([]ref, 0, len(c.args)/2), c.list[:0]
+	for _, r := range c.list {
+		if r.IsAdded() {
+			added = append(added, r)
+		} else {
+			kept = append(kept, r)
+		}
+	}
+	slices.SortFunc(added, compare)
+	for i, r := range slices.Backward(added) { // merges in place, from the tail
+		at, _ := slices.BinarySearchFunc(kept, r, compare)
+		copy(c.list[at+i+1:], kept[at:])
+		c.list[at+i], kept = r, kept[:at]
+	}
 }
 
 // rank returns ZRANK or ZREVRANK.
@@ -120,7 +138,7 @@ func rank(name string, from end) collectionFunc {
 		case i < 0:
 			return NullArray, nil
 		default:
-			return Array(Int(int64(i)), double(c.list[i].Score)), nil
+			return Array(Int(int64(i)), double(c.table.Member(c.list[i]).Score)), nil
 		}
 	}
 }
