@@ -35,7 +35,8 @@ type store struct {
 	namespaces func() core.Namespaces
 	retries    *retry.Throttler // for the operations that the node has shed
 	flushes    *FlushTable
-	queues     updateQueues
+	updates    updateQueues
+	reads      updateQueues // only those that were short of memory
 	sequences  core.SequencePool
 }
 
@@ -267,6 +268,11 @@ type change struct {
 	apply   func(*state, workspace) error
 }
 
+// canWait reports whether ch may wait for memory now.
+func (ch change) canWait() bool {
+	return ch.mayWait && ch.memory.memory.pipeline.isFirst(ch.memory.memory)
+}
+
 // workspace is the memory and the time that the changes of one read and write share.
 type workspace struct {
 	reserve reserveFunc // for the state, and for all that a change drops when it returns
@@ -275,10 +281,22 @@ type workspace struct {
 
 // apply runs ch on the state of a key, and stores the result if ch has written. It uses the
 // cheapest operation that access allows. Only Modify is linearizable at every level.
-func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, ch change, deadline time.Time) (err error) {
+func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, ch change, deadline time.Time) error {
 	if access == command.Modify || (access == command.Delete && level == linearizable) {
-		return s.update(ctx, at, ch, deadline)
+		return s.updates.run(ctx, at, ch, deadline, 0, s.runUpdates)
 	}
+	err := s.applyAlone(ctx, at, level, access, ch, deadline)
+	// A read that has already waited continues alone, because its reply may need the memory.
+	if lacks, isShort := errors.AsType[shortageError](err); isShort && level == linearizable && access == command.Read {
+		if ch.canWait() && ch.memory.memory.waited == 0 {
+			return s.reads.run(ctx, at, ch, deadline, int(lacks), s.runReads)
+		}
+	}
+	return err
+}
+
+// applyAlone implements apply without a batch.
+func (s *store) applyAlone(ctx context.Context, at location, level *api.Level, access command.Access, ch change, deadline time.Time) (err error) {
 	var k state
 	if access == command.Overwrite {
 		k.Entry, err = s.emptyEntry()

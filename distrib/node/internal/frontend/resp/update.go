@@ -29,6 +29,9 @@ import (
 // leave the queue and wait for memory, so that they do not hold up cheaper updates. The first to
 // get memory ends the waits of the others, and they return to the queue together. They would
 // otherwise get the memory, and write, one at a time.
+//
+// Linearizable reads that are short of memory form batches in the same way. They have their own
+// queues, so that they neither wait for a swap nor lead one.
 
 const (
 	// swapsBeforeReserving is the number of failed swaps after which a batch numbers its attempts,
@@ -93,29 +96,32 @@ func (q *updateQueues) wakeNextLeader(at location) {
 	}
 }
 
-// update applies ch atomically. ch may be called several times, and on another goroutine.
-// If it returns an error, it has no effect.
+// batchFunc executes a batch, whose first update is its leader.
+type batchFunc func(ctx context.Context, at location, batch []*queuedUpdate) error
+
+// run applies ch atomically, as part of a batch. It first waits for lacks bytes of memory. ch may
+// be called several times, and on another goroutine. If it returns an error, it has no effect.
 //
-// A batch runs with the permissions of its leader, so the caller must have checked that its own
-// client may write the key.
-func (s *store) update(ctx context.Context, at location, ch change, deadline time.Time) error {
-	for lacks := 0; ; {
+// A batch runs with the permissions of its leader, so the caller must have checked those of its own
+// client.
+func (q *updateQueues) run(ctx context.Context, at location, ch change, deadline time.Time, lacks int, execute batchFunc) error {
+	for {
 		u := &queuedUpdate{change: ch, deadline: deadline, wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
 		group := []*queuedUpdate{u}
 		if lacks > 0 {
 			var err error
-			if group, err = s.queues.awaitMemory(at, u, lacks); err != nil {
+			if group, err = q.awaitMemory(at, u, lacks); err != nil {
 				return err
 			}
 		}
-		if len(group) == 0 || !s.queues.add(at, group...) {
+		if len(group) == 0 || !q.add(at, group...) {
 			<-u.wake
 		}
 		if !u.ended {
-			s.lead(ctx, at, u)
+			q.lead(ctx, at, u, execute)
 		}
 		shortage, isShared := errors.AsType[sharedShortage](u.err)
-		if m := ch.memory.memory; !isShared || !ch.mayWait || !m.pipeline.isFirst(m) {
+		if !isShared || !ch.canWait() {
 			return u.err
 		}
 		lacks, deadline = int(shortage.shortageError), u.deadline
@@ -123,15 +129,13 @@ func (s *store) update(ctx context.Context, at location, ch change, deadline tim
 }
 
 // lead runs the batch that starts with u.
-func (s *store) lead(ctx context.Context, at location, u *queuedUpdate) {
-	batch := s.queues.take(at)
+func (q *updateQueues) lead(ctx context.Context, at location, u *queuedUpdate, execute batchFunc) {
+	batch := q.take(at)
 	if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.admitted }) {
 		ctx = admission.WithContinuation(ctx)
 	}
-	err := s.flushes.run(at.namespace, u.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
-		return s.runBatch(context.WithoutCancel(ctx), at, batch, cutoff)
-	})
-	s.queues.wakeNextLeader(at)
+	err := execute(context.WithoutCancel(ctx), at, batch)
+	q.wakeNextLeader(at)
 	for _, member := range batch {
 		if member.err == nil {
 			member.err = err
@@ -144,6 +148,26 @@ func (s *store) lead(ctx context.Context, at location, u *queuedUpdate) {
 			close(member.wake)
 		}
 	}
+}
+
+// runReads is the batchFunc for changes that do not write.
+func (s *store) runReads(ctx context.Context, at location, batch []*queuedUpdate) error {
+	w := workspace{borrowFrom(batch), len(batch)}
+	read, err := s.get(ctx, at, linearizable, w.reserve)
+	if err != nil {
+		return err
+	}
+	for _, u := range batch {
+		u.err = u.apply(new(read), w)
+	}
+	return nil
+}
+
+// runUpdates is the batchFunc for changes that may write.
+func (s *store) runUpdates(ctx context.Context, at location, batch []*queuedUpdate) error {
+	return s.flushes.run(at.namespace, batch[0].deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
+		return s.runBatch(ctx, at, batch, cutoff)
+	})
 }
 
 // runBatch reads the key and applies the batch, until a swap succeeds or is not needed.

@@ -75,13 +75,46 @@ func TestCommandsOnLargeKeyShareWrites(t *testing.T) {
 				})
 			}
 			clients.Wait()
-			require.Empty(c, c.server.store.queues.short)
+			require.Empty(c, c.server.store.updates.short)
 		})
 		sent := test.connections * test.pipeline / test.keys
 		for _, r := range s.records {
 			require.Equal(t, test.fields+2*sent, collection.Len(r.Siblings[0].Value), "%+v", test)
 			require.LessOrEqual(t, r.Version, uint64(4), "the writes of %+v", test)
 		}
+	}
+}
+
+// TestReadsOfLargeKeyShareMemory leaves room for one read at a time. The replies to HKEYS need too
+// much memory to share a read.
+func TestReadsOfLargeKeyShareMemory(t *testing.T) {
+	const connections, room = 48, 3 << 20
+	for _, test := range []struct {
+		command, reply   string
+		fields, maxReads int
+	}{{"HMGET k 1 2\n", "*2\r\n", 40_000, connections + 4}, {"HKEYS k\n", "*10000\r\n", 10_000, 5 * connections}} {
+		s := newMapService()
+		s.addHash(t, "k", test.fields)
+		withPipeClient(t, s, func(c *pipeClient) {
+			others, blocker := c.memory.Reservation(), c.memory.Reservation()
+			defer others.Release()
+			others.Force(32<<20 - room)
+			blocker.Force(32 << 20)
+			time.AfterFunc(10*roundTrip, blocker.Release)
+			var clients sync.WaitGroup
+			for range connections {
+				client := c.connectAgain()
+				clients.Go(func() {
+					defer client.Close()
+					_, _ = io.WriteString(client, test.command) // the read reports a failure
+					reply, _ := bufio.NewReader(client).ReadString('\n')
+					assert.Equal(c, test.reply, reply)
+				})
+			}
+			clients.Wait()
+			require.Empty(c, c.server.store.reads.short)
+		})
+		require.LessOrEqual(t, s.calls, test.maxReads, test.command)
 	}
 }
 
