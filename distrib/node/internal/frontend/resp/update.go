@@ -174,7 +174,8 @@ func (s *store) runUpdates(ctx context.Context, at location, batch []*queuedUpda
 func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate, cutoff service.Cutoff) error {
 	w := workspace{borrowFrom(batch), len(batch)}
 	read, err := s.get(ctx, at, linearizable, w.reserve)
-	for swaps := 0; err == nil; {
+	for swaps, attempt := 0, 0; err == nil; {
+		began := time.Now()
 		k, deadline := applyBatch(batch, read, w, cutoff)
 		if !k.Written {
 			return nil
@@ -184,13 +185,30 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 			continue
 		}
 		swaps++
-		r, swapErr := s.swap(ctx, at, &k, max(swaps-swapsBeforeReserving, 0), left)
+		if attempt > 0 || swaps > swapsBeforeReserving {
+			attempt++
+		}
+		attempt = max(attempt, minAttempt(time.Since(began)))
+		r, swapErr := s.swap(ctx, at, &k, attempt, left)
 		if swapErr != nil || r.Swapped {
 			return swapErr
 		}
 		read, err = s.stateOf(r.Current)
 	}
 	return err
+}
+
+// minAttempt returns the attempt number after whose failure the cluster reserves the key for long
+// enough to run a batch again. A slow batch would run out of time before it had counted that far.
+// The reservations last 20 ms, 80 ms, 320 ms and 1 s (package linear).
+func minAttempt(runTime time.Duration) int {
+	switch {
+	case runTime < 20*time.Millisecond:
+		return 0
+	case runTime < 100*time.Millisecond:
+		return 3
+	}
+	return 4
 }
 
 // applyBatch applies the updates that have neither failed nor timed out. It returns the new state,

@@ -2,12 +2,14 @@ package resp
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/collection"
 )
 
@@ -115,6 +118,34 @@ func TestReadsOfLargeKeyShareMemory(t *testing.T) {
 			require.Empty(c, c.server.store.reads.short)
 		})
 		require.LessOrEqual(t, s.calls, test.maxReads, test.command)
+	}
+}
+
+// contendedService fails the first swaps, and records the attempt numbers.
+type contendedService struct {
+	*mapService
+	attempts []uint32
+}
+
+func (s *contendedService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+	s.attempts = append(s.attempts, q.Attempt)
+	return &api.CompareAndSwapResponse{Swapped: len(s.attempts) == 4, Current: &api.GetResponse{}}, nil
+}
+
+func TestSlowBatchReservesKeyAtOnce(t *testing.T) {
+	for runTime, want := range map[time.Duration][]uint32{0: {0, 0, 1, 2}, maxApplyTime: {4, 5, 6, 7}} {
+		synctest.Test(t, func(t *testing.T) {
+			contended := &contendedService{mapService: newMapService()}
+			s := store{retries: retry.NewThrottler(), service: contended, now: func() (time.Time, error) { return time.Now(), nil }}
+			u := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{memory: &claim{memory: &commandMemory{}}}}
+			u.apply = func(k *state, _ workspace) error {
+				time.Sleep(runTime)
+				k.Written = true
+				return nil
+			}
+			require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{u}, 0))
+			require.Equal(t, want, contended.attempts)
+		})
 	}
 }
 
