@@ -262,18 +262,21 @@ func excessSparseFiles(files []*manifest.Blob, all int) (sparse []*manifest.Blob
 	return sparse
 }
 
-// firstBlobs returns the first of files, and the following ones while their live values fit in
-// limit bytes.
-func firstBlobs(files []*manifest.Blob, limit int64) map[uint64]bool {
-	nums := make(map[uint64]bool)
+// planFirstFiles is planRelocation for the first of files, and for the following ones while their
+// live values fit in liveBytes.
+func (u *blobUsage) planFirstFiles(v *manifest.Version, busy *Reservations, files []*manifest.Blob, liveBytes, tableBytes int64) *Plan {
+	relocate, referrers := make(map[uint64]bool), make(map[uint64]bool)
 	for i, b := range files {
-		limit -= int64(b.Bytes - b.GarbageBytes)
-		if i > 0 && limit < 0 {
+		liveBytes -= int64(b.Bytes - b.GarbageBytes)
+		if i > 0 && liveBytes < 0 {
 			break
 		}
-		nums[b.Num] = true
+		relocate[b.Num] = true
+		for _, t := range u.referrersOf(b.Num) {
+			referrers[t.Num] = true
+		}
 	}
-	return nums
+	return planRelocation(v, busy, relocate, referrers, tableBytes)
 }
 
 // planRelocation returns a plan that rewrites up to maxBytes of adjacent, unreserved tables that

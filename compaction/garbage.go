@@ -55,11 +55,14 @@ type Garbage struct {
 // tables that may be garbage before reclamation becomes more eager.
 func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 	g := &Garbage{costPerByte: 1, tables: make(map[uint64]estimate)}
-	var total, waste int64
+	var total, visited, waste int64
 	for _, tables := range env.Version.Levels {
 		total += totalBytes(tables)
 		for _, t := range tables {
 			if st := s.tables[t.Num]; st != nil {
+				if st.lastSeq > 0 {
+					visited += int64(t.Size)
+				}
 				if e := env.estimate(t, st.samples); e.dead+e.slack > 0 {
 					g.tables[t.Num] = e
 					g.Bytes += e.dead + e.slack
@@ -67,6 +70,9 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 				}
 			}
 		}
+	}
+	if env.Seed != 0 && visited > 0 {
+		waste = int64(float64(waste) * float64(total) / float64(visited))
 	}
 	blobs, _ := Reclaimed(nil).sum(env.Version)
 	if 2*waste > total+int64(blobs) { // waiting for the policy would multiply the disk use

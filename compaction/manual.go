@@ -167,14 +167,8 @@ func (m *Manual) sliceBlobs(v *manifest.Version, d Damage, room int64) *Plan {
 	u := newBlobUsage(v, nil)
 	files := slices.DeleteFunc(u.candidates(v), func(b *manifest.Blob) bool { return b.Num > m.lastBlob })
 	// Each set of files may need a rewrite of all tables, so a large tree gets large sets.
-	relocate := firstBlobs(files, min(room/2, max(maxRelocateBytes, minReclaimFactor*m.treeBytes)))
-	referrers := make(map[uint64]bool)
-	for num := range relocate {
-		for _, t := range u.referrersOf(num) {
-			referrers[t.Num] = true
-		}
-	}
-	return planRelocation(v, (*Reservations)(nil).Avoiding(d), relocate, referrers, m.sliceBytes(room/2))
+	liveBytes := min(room/2, max(maxRelocateBytes, minReclaimFactor*m.treeBytes))
+	return u.planFirstFiles(v, (*Reservations)(nil).Avoiding(d), files, liveBytes, m.sliceBytes(room/2))
 }
 
 // Advance records that the last plan from Next has been installed, with the given output tables.

@@ -78,6 +78,33 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
+// TestFirstSteps lets work pile up, and then does all of it in steps of at most six tables.
+func TestFirstSteps(t *testing.T) {
+	for name, newPolicy := range policies {
+		t.Run(name, func(t *testing.T) {
+			rng := rand.New(rand.NewSource(1))
+			tr := newTree(t, small)
+			tr.policy = newPolicy(small)
+			limit, divided := 6*small.TargetFileBytes, 0
+			for round := range 80 {
+				tr.flushRandom(rng, "", int(small.TargetFileBytes/200))
+				for steps := 0; round%20 == 19 && tr.policy.Debt(tr.v) > 0; steps++ {
+					require.Less(t, steps, 1000)
+					plan := tr.policy.Pick(tr.v, nil)
+					if plan.SpaceNeeded(tr.v, 0) > limit {
+						plan = FirstStep(tr.v, plan, nil, limit, small)
+						divided++
+					}
+					require.LessOrEqual(t, plan.SpaceNeeded(tr.v, 0), limit, "%s", plan)
+					tr.run(plan)
+				}
+			}
+			require.Positive(t, divided)
+			tr.check()
+		})
+	}
+}
+
 // TestParallel compacts one tree with four concurrent workers.
 func TestParallel(t *testing.T) {
 	for name := range policies {

@@ -174,8 +174,17 @@ const (
 func CheaperInL0(v *manifest.Version, plan *Plan, d Damage, flushedSeq uint64, o Options) *Plan {
 	o = o.withDefaults()
 	l0 := totalBytes(v.Levels[0])
+	if plan.Inputs[0].Level > 0 || l0 >= o.BaseBytes/int64(o.l0Trigger) {
+		return plan
+	}
 	base := plan.Bytes() - l0
-	if plan.Inputs[0].Level > 0 || l0 >= o.BaseBytes/int64(o.l0Trigger) || base <= max(minWastedBytes, maxBaseRatio*l0) {
+	// Data in a level that should be empty moves on at once, so it rewrites the next level too.
+	s := (&leveled{o: o}).shapeOf(v)
+	for level := plan.Output; s.target[level] == 0 && !plan.TrivialMove; {
+		level = s.next(level)
+		base += totalBytes(overlappingIn(v, level, rangeOfAll(v.Levels[0])))
+	}
+	if base <= max(minWastedBytes, maxBaseRatio*l0) {
 		return plan
 	}
 	return cmp.Or(planIntraL0(v, v.Levels[0], d, flushedSeq, o), plan)

@@ -3,6 +3,7 @@ package compaction
 import (
 	"cmp"
 	"context"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -43,6 +44,9 @@ type SurveyEnv struct {
 	RangeDels func(*manifest.Table) (*rangedel.Set, error)
 	// Budget limits the work of Update, which subtracts from it. A lookup in memory costs 1.
 	Budget int
+	// Seed, if not 0, is for a survey that will not live to see all tables. Update then visits them
+	// in a random order, and Garbage takes those that it has visited as typical.
+	Seed uint64
 }
 
 // readCost is the cost of a disk read, in the units of SurveyEnv.Budget.
@@ -81,7 +85,12 @@ func (s *Survey) Update(ctx context.Context, env *SurveyEnv) (err error) {
 		}
 	}
 	s.tables = live
-	slices.SortStableFunc(visits, func(a, b visit) int { return cmp.Or(cmp.Compare(a.lastVisit, b.lastVisit), b.level-a.level) })
+	if env.Seed == 0 {
+		slices.SortStableFunc(visits, func(a, b visit) int { return b.level - a.level })
+	} else {
+		rand.New(rand.NewPCG(env.Seed, 0)).Shuffle(len(visits), func(i, j int) { visits[i], visits[j] = visits[j], visits[i] })
+	}
+	slices.SortStableFunc(visits, func(a, b visit) int { return cmp.Compare(a.lastVisit, b.lastVisit) })
 	s.visits++
 	for _, v := range visits {
 		if env.Budget <= 0 || ctx.Err() != nil {

@@ -79,8 +79,8 @@ type compactionJob struct {
 	workers int
 	unpaced bool  // ignore the rate limit
 	space   int64 // bytes passed to diskSpace.claim
-	// installed, if not nil, receives the output tables once they are in the tree.
-	installed func([]*manifest.Table)
+	// installed, if not nil, receives the result once it is in the tree.
+	installed func(*compaction.Result)
 	// install, if not nil, replaces the call of DB.install.
 	install  func(*manifest.Edit) error
 	backfill *backfill // the one that was running when the plan was picked, or nil
@@ -202,7 +202,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	db.puncher.commitPending(dead)
 	if j.installed != nil {
-		j.installed(res.Tables)
+		j.installed(res)
 	}
 	info := CompactionInfo{
 		Family: f.meta.Name, Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,

@@ -116,9 +116,9 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		}
 		return manual.Next(v, db.damage.set(), db.disk.room())
 	}
-	installed := func(outputs []*manifest.Table) {
+	installed := func(res *compaction.Result) {
 		if drop == nil {
-			manual.Advance(outputs)
+			manual.Advance(res.Tables)
 		}
 	}
 	for {
@@ -167,9 +167,9 @@ func (f *Family) leaveToManual(v *manifest.Version) bool {
 
 // runManual runs the plan that pick returns, if any, first waiting for the compactions that have
 // its tables or its disk space. It calls pick with db.mu held, and again after each wait. installed
-// may be nil, and receives the output tables once they are in the tree.
+// may be nil, and receives the result once it is in the tree.
 func (f *Family) runManual(
-	ctx context.Context, pick func(*manifest.Version) *compaction.Plan, installed func([]*manifest.Table),
+	ctx context.Context, pick func(*manifest.Version) *compaction.Plan, installed func(*compaction.Result),
 ) (plan *compaction.Plan, err error) {
 	db := f.db
 	var tooLarge, measured bool

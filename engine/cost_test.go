@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,12 +26,13 @@ type costRun struct {
 	db       *engine.DB
 	families []costFamily
 
-	userBytes int64 // keys and values, plus a page for each synced write
+	userBytes int64  // keys and values, plus a page for each synced write
+	reopen    func() // if not nil, ends a short run and starts the next one
 }
 
 // costFamily is a column family in which one key in largeEvery has a large value.
 type costFamily struct {
-	*engine.Family
+	name                     string
 	keys                     int
 	small, large, largeEvery int
 	text                     bool // zstd compresses the values much better than Snappy does
@@ -53,6 +55,65 @@ func TestCosts(t *testing.T) {
 	}
 }
 
+// TestCostsOfShortRuns makes the same garbage with a program that ends after each batch. A rate
+// limit keeps background compactions from finishing. The data fills 24 memtables.
+func TestCostsOfShortRuns(t *testing.T) {
+	scale := int64(testenv.Size(64, 64, 16))
+	for seed := range testenv.Seeds(t, testenv.Size(3, 8, 20, 200)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { newCostRun(t, uint64(seed), scale).runBriefly(16 << 20 / scale) })
+		})
+	}
+}
+
+func (c *costRun) runBriefly(memtable int64) {
+	t := c.t
+	defer func() { require.NoError(t, c.db.Close()) }()
+	var compacted, inRun atomic.Int64
+	c.opts.MemtableSize, c.opts.MemoryBudget = memtable, 64<<20
+	c.opts.ShrinkTables()
+	c.opts.Events = &engine.Events{Compacted: func(info engine.CompactionInfo) {
+		compacted.Add(info.BytesWritten)
+		inRun.Add(info.BytesWritten)
+	}}
+	restart := func(pause time.Duration) {
+		inRun.Store(0)
+		require.NoError(t, c.db.Close())
+		require.LessOrEqual(t, inRun.Load(), 4*memtable, "the work of Close")
+		time.Sleep(pause)
+		c.db = open(t, "db", c.opts)
+	}
+	restart(0)
+	for _, f := range c.families {
+		c.update(f, "put", func(int) bool { return true })
+	}
+	waitIdle(t, c.db)
+
+	c.opts.CompactionRate = 1
+	c.reopen = func() { restart(5 * time.Second) }
+	c.reopen()
+	for _, f := range c.families {
+		c.makeGarbage(f)
+	}
+	for range 60 {
+		c.heartbeat()
+	}
+	files, _ := c.diskUse()
+	written := compacted.Load()
+	for range 10 {
+		c.heartbeat()
+	}
+	require.LessOrEqual(t, compacted.Load()-written, 3*memtable, "a settled database keeps writing")
+
+	c.opts.CompactionRate = 0
+	restart(0)
+	require.NoError(t, c.db.Compact(nil, nil))
+	live := c.db.LiveFileBytes()
+	t.Logf("%d KiB in files, against %d compacted; compactions wrote %.1f bytes per byte", files>>10, live>>10, float64(written)/float64(c.userBytes))
+	require.LessOrEqual(t, files, int64(c.families[0].maxRatio*float64(live))+4*memtable, "the tables and blob files")
+	require.LessOrEqual(t, written, 8*c.userBytes, "the bytes written")
+}
+
 func oneOf[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
 func newCostRun(t *testing.T, seed uint64, scale int64) *costRun {
@@ -61,17 +122,18 @@ func newCostRun(t *testing.T, seed uint64, scale int64) *costRun {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(c.noise) // never fails
 	c.fs.SetCapacity(costDisk)
 	c.fs.SetHolePunching(r.IntN(2) == 0)
-	c.opts = &engine.Options{FS: c.fs, MemoryBudget: 256 << 20 / scale, Sync: oneOf(r, engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone)}
+	c.opts = &engine.Options{FS: c.fs, MemoryBudget: max(engine.MinMemoryBudget, 256<<20/scale)}
+	c.opts.Sync = oneOf(r, engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone)
 	c.db = open(t, "db", c.opts)
 	policy := oneOf(r, engine.Leveled, engine.Leveled, engine.LazyLeveled, engine.Tiered)
 	count := 1 + r.IntN(3)
 	for i := range count {
 		f := costFamily{small: oneOf(r, 100, 1000, 6000), large: oneOf(r, 1000, 20_000, 200_000), largeEvery: oneOf(r, 1, 10, 100), text: r.IntN(4) == 0}
 		f.keys = int(400<<20/scale) / count / (100 + f.small + (f.large-f.small)/f.largeEvery)
+		f.name = fmt.Sprint("family", i)
 		f.maxRatio = map[bool]float64{false: 1.4, true: 1.7}[policy == engine.Tiered]
 		t.Logf("%v, sync %v: %+v", policy, c.opts.Sync, f)
-		var err error
-		f.Family, err = c.db.CreateFamily(fmt.Sprint("family", i), &engine.FamilyOptions{Compaction: policy})
+		_, err := c.db.CreateFamily(f.name, &engine.FamilyOptions{Compaction: policy})
 		require.NoError(t, err)
 		c.families = append(c.families, f)
 	}
@@ -97,9 +159,7 @@ func (c *costRun) run(scale int64) {
 		require.NoError(t, snapshot.Close())
 	}
 	for range 600 {
-		b := db.NewBatch()
-		b.Put([]byte("heartbeat"), c.value(8, false))
-		c.apply(b, 0)
+		c.heartbeat()
 		time.Sleep(time.Second)
 	}
 	settled := db.Metrics().Space
@@ -150,7 +210,7 @@ func (c *costRun) makeGarbage(f costFamily) {
 		func(i int) bool { return i%f.largeEvery == 0 && c.random.Float64() < share },
 	}[choice]
 	op := oneOf(c.random, "put", "shrink", "expire", "delete", "delete range")
-	c.t.Logf("%s: %s, choice %d, share %.2f", f.Name(), op, choice, share)
+	c.t.Logf("%s: %s, choice %d, share %.2f", f.name, op, choice, share)
 	c.update(f, op, chosen)
 }
 
@@ -171,7 +231,9 @@ func (c *costRun) update(f costFamily, op string, chosen func(int) bool) {
 		if i%f.largeEvery == 0 {
 			size = f.large
 		}
-		in := b.In(f.Family)
+		family, err := c.db.Family(f.name)
+		require.NoError(c.t, err)
+		in := b.In(family)
 		switch op {
 		case "put":
 			in.Put(key(i), c.value(size, f.text))
@@ -188,23 +250,30 @@ func (c *costRun) update(f costFamily, op string, chosen func(int) bool) {
 			in.DeleteRange(key(i), key(n+1))
 			n++
 		}
-		c.apply(b, 32<<10)
+		if b.Size() >= 32<<10 {
+			c.apply(b)
+			b = c.db.NewBatch()
+		}
 	}
-	c.apply(b, 0)
+	c.apply(b)
 }
 
-// apply commits and resets b if it has at least minBytes.
-func (c *costRun) apply(b *engine.Batch, minBytes int) {
-	if b.Size() < minBytes {
-		return
-	}
+func (c *costRun) heartbeat() {
+	b := c.db.NewBatch()
+	b.Put([]byte("heartbeat"), c.value(8, false))
+	c.apply(b)
+}
+
+func (c *costRun) apply(b *engine.Batch) {
 	c.userBytes += int64(b.Size())
 	if c.opts.Sync == engine.SyncPerWrite {
 		c.userBytes += 4096
 	}
 	require.NoError(c.t, c.db.Apply(b, nil))
 	synctest.Wait() // so that the seed determines the tree
-	b.Reset()
+	if c.reopen != nil {
+		c.reopen()
+	}
 }
 
 func (c *costRun) value(size int, text bool) []byte {

@@ -84,6 +84,7 @@ type DB struct {
 	obsolete       obsoleteFiles
 	puncher        holePuncher
 	reclaimer      reclaimer
+	catchUp        catchUp
 	lastFlushTrial flushTrial    // guarded by queue.stageMu
 	openedManifest manifestState // the manifest that a read-only database was opened from
 	droppedTails   []DroppedTail // constant after Open
@@ -112,7 +113,9 @@ type readCounters struct {
 // It has then also recorded where the WAL and the manifest end, so that the next open reports any
 // damage to them as ErrCorruption. Close releases the resources even if it returns an error.
 //
-// Close also tries to flush the memtables if the next open would have to replay 4 MiB or more.
+// Close also tries to flush the memtables if the next open would have to replay 4 MiB or more. If
+// the database has been open for less than a minute, Close then runs the compactions that are due,
+// up to three times Options.MemtableSize. It only logs their errors. See Options.DisableCatchUp.
 //
 // Close may be called concurrently with other methods, which then either complete or return
 // ErrClosed. A second Close returns ErrClosed.
@@ -144,6 +147,9 @@ func (db *DB) Close() error {
 		}
 		db.familiesMu.Unlock()
 		err = db.closeWAL()
+		if err == nil {
+			db.catchUp.duringClose()
+		}
 		if available, needs := db.disk.measure(0, true); available != unlimited {
 			reserve = min(needs.put(), needs.maxReserve)
 		}

@@ -82,7 +82,7 @@
 //   - Scans: iter*.go, tombstone_span_cache.go
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
 //   - Scheduling of background work: scheduler.go, maintenance.go, pacer.go, rate_limiter.go
-//   - Background work: flush*.go, compact*.go, small_files.go, reclaim.go, purge.go
+//   - Background work: flush*.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
 //   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go

@@ -86,6 +86,14 @@ func (o *Options) LimitReaders() { o.tuning.readerBytes = int64(o.MaxOpenFiles) 
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 
+// ShrinkTables gives a small memtable the default proportions: one flush and two tables.
+func (o *Options) ShrinkTables() {
+	o.tuning.maxPerFlush = 1
+	for 2*o.targetFileBytes() > o.MemtableSize {
+		o.tuning.shrinkBits++
+	}
+}
+
 // PartitionAbove shrinks the block cache so that new tables are partitioned once the database has
 // the given bytes of indexes and filters. Few of those then stay pinned. The partitions are tiny.
 func (o *Options) PartitionAbove(metadata int64) {

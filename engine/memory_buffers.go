@@ -114,9 +114,10 @@ func (db *DB) admitFlush(ctx context.Context) (done func(), _ error) {
 	return db.admitJob(ctx, db.pool.flushBuffers, env.FlushMemory(), func() bool { return true })
 }
 
-// runCompaction calls compaction.Run once the pool has room for its buffers, or a write is stalled.
+// runCompaction calls compaction.Run once the pool has room for its buffers, or if a write or
+// Close has waited too long for that.
 func (db *DB) runCompaction(ctx context.Context, env *compaction.Env, plan *compaction.Plan) (*compaction.Result, error) {
-	stalled := func() bool { return db.stall.metrics(walState{}).CurrentCause != "" }
+	stalled := func() bool { return db.closed.Load() || db.stall.metrics(walState{}).CurrentCause != "" }
 	done, err := db.admitJob(ctx, db.pool.compactionBuffers, env.RunMemory(plan), stalled)
 	if err != nil {
 		return nil, err

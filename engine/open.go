@@ -160,6 +160,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
 	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
+	db.catchUp.db = db
 	db.setOrders()
 	db.families.list.Store(new([]*Family))
 	db.families.sizes.Store(new(treeSizes))
@@ -259,6 +260,7 @@ func (db *DB) open(keepWAL bool) error {
 		return err
 	}
 	db.puncher.loadGarbageMap()
+	db.catchUp.notePreviousRun(closed.Manifest != 0)
 	var flushed familyEdits
 	nearlyFull := db.reserve.free() < db.opts.MemoryBudget
 	beginWrites := sync.OnceFunc(func() {
@@ -334,9 +336,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	db.scheduler.workers.Go(db.reclaimLoop)
 	db.startHolePunching()
 	resume := db.scheduler.pauseCompactions()
-	for _, f := range db.families.all() {
-		f.runCheapCompactions()
-	}
+	db.catchUp.duringOpen()
 	resume()
 	db.scheduler.schedule()
 	return nil

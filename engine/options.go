@@ -227,6 +227,10 @@ type Options struct {
 	// writes little, and otherwise the limit is high enough to reduce the backlog. A lower rate
 	// leaves more disk bandwidth for reads, but delays writes if compactions cannot keep up.
 	CompactionRate int64
+	// DisableCatchUp keeps Close from running the compactions that are due. By default it runs a
+	// bounded amount of them if the database has been open for less than a minute, so that a
+	// short-lived program gets its space back. The option suits a server that must stop at once.
+	DisableCatchUp bool
 	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
 	// MiB/s, and a negative number removes the limit. Check is never limited.
 	VerifyRate int64

@@ -139,17 +139,24 @@ func (db *DB) surveyAfterFlush(bytes int64) {
 // surveyGarbage updates the estimates of all families, and schedules the compactions that they call
 // for. It reports whether a flush is worthwhile.
 func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
-	defer db.panicked.recoverAfter()
-	r := &db.reclaimer
-	if db.opts.tuning.noSurveys || !db.scheduler.beginWork() {
+	if !db.scheduler.beginWork() {
 		return false
 	}
 	defer db.scheduler.workers.Done()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(db.ctx, cancel)()
-	if r.lock.Acquire(ctx, 1) != nil {
-		return false
+	_, flush = db.survey(ctx, budget, 0)
+	return flush
+}
+
+// survey implements surveyGarbage, and also reports whether a compaction is worthwhile. seed is
+// compaction.SurveyEnv.Seed. The caller must keep Close from releasing the files.
+func (db *DB) survey(ctx context.Context, budget int, seed uint64) (due, flush bool) {
+	defer db.panicked.recoverAfter()
+	r := &db.reclaimer
+	if db.opts.tuning.noSurveys || r.lock.Acquire(ctx, 1) != nil {
+		return false, false
 	}
 	defer r.lock.Release(1)
 	defer db.scheduler.beginMaintenance()()
@@ -157,18 +164,18 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 		versions := db.set.All()
 		r.ages.restore(versions.Tables(), db.now())
 		versions.Unref()
+		r.next = int(seed % math.MaxInt16)
 	}
 	r.ages.advance(seqMark{db.visibleSeq.Load(), time.Now(), db.now()})
 	user, _ := db.writeStats.compactionCost()
 	r.noteWrites(user, heavyTicks*db.opts.tuning.maintenanceInterval)
 	var benefit, heapBytes int64
-	due := false
 	families := db.families.all()
 	first := r.next % len(families)
 	for _, f := range slices.Concat(families[first:], families[:first]) {
 		if budget > 0 {
 			r.next++
-			due = f.surveyGarbage(ctx, &budget) || due
+			due = f.surveyGarbage(ctx, &budget, seed) || due
 		}
 		benefit += f.survey.awaiting
 		heapBytes += f.survey.heapBytes
@@ -180,12 +187,12 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 	}
 	// The memtables count half, because they need a flush some day. Even a tiny flush adds a table
 	// to L0, and thereby leads to compactions.
-	return compaction.MaxCostPerByte*benefit > db.loadMemtableGroups().bytes()/2+db.smallFileBytes()
+	return due, compaction.MaxCostPerByte*benefit > db.loadMemtableGroups().bytes()/2+db.smallFileBytes()
 }
 
 // surveyGarbage updates f.garbage, and reports whether it calls for a compaction. It subtracts its
 // work from budget. The caller must hold reclaimer.lock.
-func (f *Family) surveyGarbage(ctx context.Context, budget *int) (due bool) {
+func (f *Family) surveyGarbage(ctx context.Context, budget *int, seed uint64) (due bool) {
 	db, s := f.db, &f.survey
 	db.mu.Lock()
 	flushedSeq := db.flushedSeq
@@ -196,7 +203,7 @@ func (f *Family) surveyGarbage(ctx context.Context, budget *int) (due bool) {
 	}
 	defer rs.unref()
 	env := &compaction.SurveyEnv{
-		Env: f.compactionEnv(rs.version), RangeDels: db.tables.rangeDels, Budget: *budget,
+		Env: f.compactionEnv(rs.version), RangeDels: db.tables.rangeDels, Budget: *budget, Seed: seed,
 		VisibleSeq: visibleSeq, FlushedSeq: flushedSeq, RecentSeq: db.reclaimer.ages.recentSeq, HeavyWrites: db.reclaimer.heavy,
 	}
 	inputs := surveyInputs{generation: rs.version.Generation(), flushedSeq: flushedSeq, recentSeq: env.RecentSeq, heavy: env.HeavyWrites}

@@ -74,6 +74,7 @@ func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSal
 	s.opts.Events = &engine.Events{Corruption: s.noteDamagedFile}
 	s.opts.RepairGrace = repairGrace
 	s.opts.ListL0Keys = true
+	s.opts.DisableCatchUp = true
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
 		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))
