@@ -1,10 +1,12 @@
 package compaction
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
@@ -25,6 +27,42 @@ func compactRangeDels(order *ikey.Order, in *rangedel.Set, snapshots []uint64, b
 	}
 	out.Sort(order)
 	return out
+}
+
+// PickRangeDeletes returns a plan that moves range tombstones down if L0 and the next level in use
+// have more than limit of them, and otherwise nil. A compaction keeps the range tombstones of all
+// its inputs in memory, and they take too little disk space for a policy to notice them. The plan
+// reads about limit of them at most, unless one table or the last level has more. It is pure.
+func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Plan {
+	l0, level := v.Levels[0], nextLevelInUse(v, 0)
+	var below uint64
+	if level < bottom {
+		below = rangeDeletes(v.Levels[level])
+	}
+	if rangeDeletes(l0)+below <= limit {
+		return nil
+	}
+	var plan *Plan
+	if 2*below > limit {
+		most := slices.MaxFunc(v.Levels[level], func(a, b *manifest.Table) int { return cmp.Compare(a.Stats.RangeDeletes, b.Stats.RangeDeletes) })
+		plan = planPushDown(v, level, slices.Index(v.Levels[level], most), reasonTombstones)
+	} else {
+		for len(l0) > 1 && rangeDeletes(l0)+below > limit {
+			l0 = l0[1:]
+		}
+		plan = newPlan(v, Input{0, l0}, level, reasonTombstones)
+	}
+	if !busy.canReserve(plan) {
+		return nil
+	}
+	return plan
+}
+
+func rangeDeletes(tables []*manifest.Table) (n uint64) {
+	for _, t := range tables {
+		n += t.Stats.RangeDeletes
+	}
+	return n
 }
 
 // propertyHidingSeq is the name of the table property that HidingSeq reads, a varint. Only tables

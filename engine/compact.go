@@ -396,9 +396,9 @@ func (db *DB) waitBackground(ctx context.Context) error {
 
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
 // file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
-// collection, the policy's plan, compactions that only reclaim space, other blob garbage
-// collection, and merges of small files. It returns nil if the policy's plan is postponed. The
-// caller must hold db.mu.
+// collection, an excess of range tombstones, the policy's plan, compactions that only reclaim
+// space, other blob garbage collection, and merges of small files. It returns nil if the policy's
+// plan is postponed. The caller must hold db.mu.
 func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	defer f.db.panicked.recoverAfter()
 	db := f.db
@@ -421,6 +421,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
 			return plan
 		}
+	}
+	if plan := compaction.PickRangeDeletes(version, busy, db.pool.maxRangeDeletes()); plan != nil {
+		return plan
 	}
 	if f.leaveToManual(version) {
 		return nil

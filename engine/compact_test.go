@@ -83,3 +83,23 @@ func TestIdleWorkersShareALargePlan(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, report.Problems)
 }
+
+// A compaction keeps the range tombstones of its inputs in memory, so it must not wait for four
+// flushes of them.
+func TestRangeDeletesAreCompactedEarly(t *testing.T) {
+	db, err := Open("db", (&Options{FS: NewMemFS(), MemoryBudget: 64 << 20, Sync: SyncNone}).NoSurveys())
+	require.NoError(t, err)
+	defer db.Close()
+	for i := range 15_000 {
+		require.NoError(t, db.DeleteRange(fmt.Appendf(nil, "%06d", i), fmt.Appendf(nil, "%06d", 999_999-i), nil))
+		if i%5000 == 4999 {
+			require.NoError(t, db.Flush())
+			require.NoError(t, db.WaitIdle(t.Context()))
+			var tombstones uint64
+			for _, table := range db.TablesOfAllFamilies() {
+				tombstones += table.Stats.RangeDeletes
+			}
+			require.LessOrEqual(t, tombstones, db.pool.maxRangeDeletes())
+		}
+	}
+}

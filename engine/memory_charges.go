@@ -52,6 +52,11 @@ func (p *MemoryPool) chargedBytes() (total int64) {
 // readerLimit returns the limit on readerMemory, and separately on tombstoneMemory.
 func (p *MemoryPool) readerLimit() int64 { return max(smallBudget, p.budget) / 4 / heapFactor }
 
+// maxRangeDeletes returns the number of range tombstones that one compaction should read. It holds
+// several copies of each, which take about 1 KiB of resident memory together, and may use a
+// quarter of the budget.
+func (p *MemoryPool) maxRangeDeletes() uint64 { return uint64(max(smallBudget, p.budget)) >> 12 }
+
 // excess returns the bytes that the database should release to keep the pool's total of use within
 // limit. Each database may keep its share of limit.
 func (p *poolMember) excess(use memoryUse, limit int64) int64 {

@@ -423,7 +423,8 @@ func (r *Reader) decodeRangeDels(data []byte, origin block.Origin) ([]rangedel.T
 	if err := it.Init(data, origin); err != nil {
 		return nil, err
 	}
-	var ts []rangedel.Tombstone
+	// The count in the properties is not trusted, and each tombstone has a trailer of 8 bytes.
+	ts := make([]rangedel.Tombstone, 0, min(r.props.NumRangeDeletions, uint64(len(data)/8)))
 	for it.Next() {
 		k, ok := ikey.Decode(it.Key())
 		if !ok || k.Kind() != ikey.KindRangeDelete {

@@ -60,7 +60,10 @@ func (l List) Sort(o *ikey.Order) {
 // Truncate returns the parts of the tombstones within [lo, hi) as a new, sorted list. A nil bound
 // leaves that end open.
 func (l List) Truncate(o *ikey.Order, lo, hi []byte) List {
-	var out List
+	return l.appendTruncated(nil, o, lo, hi)
+}
+
+func (l List) appendTruncated(out List, o *ikey.Order, lo, hi []byte) List {
 	for _, t := range l {
 		if lo != nil && o.Compare(t.Start, lo) < 0 {
 			t.Start = lo
@@ -81,7 +84,7 @@ func (l List) Truncate(o *ikey.Order, lo, hi []byte) List {
 // The user key of largest stays covered unless largest is an exclusive bound
 // (ikey.RangeDelSentinel). The ends are not truncated if o.End(largest) is nil.
 func (l List) TruncateToBounds(o *ikey.Order, smallest, largest ikey.Key) List {
-	return l.Truncate(o, smallest.User, o.End(largest))
+	return l.appendTruncated(slices.Grow(List(nil), len(l)), o, smallest.User, o.End(largest))
 }
 
 // Range is the key range [Start, End). A nil bound leaves that end open, so the zero Range contains
