@@ -56,7 +56,8 @@ type backlogFile struct {
 	lastRecord []int64 // for each slot, the ID of the last record that needs it
 	runStart   int     // the first slot of the current run
 	next, end  int64   // the unused part of the current run, relative to the first slot
-	header     [backlogRecordHeader]byte
+	// head has a header and the start of its payload, so that a small record needs only one write.
+	head [2 << 10]byte
 }
 
 // add stores rec, which ends at pos in the log and has the given ID. written is Log.writtenBytes.
@@ -70,14 +71,15 @@ func (b *backlogFile) add(rec []byte, pos Position, id, written int64) error {
 			return err
 		}
 	}
-	h := b.header[:]
+	h := b.head[:backlogRecordHeader+copy(b.head[backlogRecordHeader:], rec)]
+	rest := rec[len(h)-backlogRecordHeader:]
 	binary.LittleEndian.PutUint32(h[4:], uint32(len(rec)))
 	binary.LittleEndian.PutUint64(h[8:], pos.Segment)
 	binary.LittleEndian.PutUint64(h[16:], uint64(pos.Records))
-	binary.LittleEndian.PutUint32(h, crc32.Update(crc32.Update(b.salt, castagnoli, h[4:]), castagnoli, rec))
+	binary.LittleEndian.PutUint32(h, crc32.Update(crc32.Update(b.salt, castagnoli, h[4:]), castagnoli, rest))
 	_, err := b.file.WriteAt(h, saltBytes+b.next)
-	if err == nil {
-		_, err = b.file.WriteAt(rec, saltBytes+b.next+backlogRecordHeader)
+	if err == nil && len(rest) > 0 {
+		_, err = b.file.WriteAt(rest, saltBytes+b.next+int64(len(h)))
 	}
 	if err != nil {
 		b.end = 0 // a reader could not find later records of this run
