@@ -39,13 +39,14 @@ func (r *Replica) scanEntries(scan scanFunc, prefix, lower, upper []byte, visit 
 	failures := 0
 	err := scan(lower, upper, func(storeKey, value []byte) error {
 		token, key, isHead, err := core.ParseKey(prefix, storeKey)
-		if err != nil {
+		switch {
+		case err != nil:
 			err = r.undecodable(storeKey, err)
-		} else if isHead {
-			err = visit(token, key, value)
-		}
-		if err == errPageEnd && token != ring.TokenOf(key).Hi { // the next page would start at the wrong token
+		case !isHead:
+		case token != ring.TokenOf(key).Hi: // the page would be out of order, and the key may never have been written
 			err = r.undecodable(storeKey, fmt.Errorf("store key %x has the wrong token", storeKey))
+		default:
+			err = visit(token, key, value)
 		}
 		if err == nil || !errors.Is(err, damage.ErrUndecodable) || failures == damage.MaxUndecodable {
 			return err

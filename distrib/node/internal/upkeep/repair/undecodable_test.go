@@ -69,7 +69,7 @@ func (n *node) garble(t *testing.T, rng *rand.Rand, count int) {
 		op := entries[rng.IntN(len(entries))]
 		_, _, isHead, _ := core.ParseKey(op.Key[:1], op.Key)
 		head, err := core.DecodeHead(op.Value)
-		switch how := rng.IntN(4); {
+		switch how := rng.IntN(5); {
 		case how == 0 && !isHead:
 			op.Delete = true
 		case how == 0 && err == nil && head.Register != nil:
@@ -77,6 +77,9 @@ func (n *node) garble(t *testing.T, rng *rand.Rand, count int) {
 			op.Value[bytes.Index(op.Value, head.Register)] = 0xff
 		case how == 1: // an additional entry
 			op.Key = bytes.Clone(op.Key[:2+rng.IntN(10)])
+		case how == 2: // a copy whose key does not have its token
+			op.Key = bytes.Clone(op.Key)
+			op.Key[1+rng.IntN(8)] ^= 1 << rng.IntN(8)
 		default:
 			op.Value = []byte{0xff, 0xff, 0xff}
 		}
