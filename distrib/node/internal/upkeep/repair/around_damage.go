@@ -37,23 +37,33 @@ func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bound
 
 // rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
 // damaged. It skips the tokens that this node has lost entirely, because healing restores those.
-// After a crash, it treats a damaged peer like one that is down.
 func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) error {
 	bounds := ring.Span{First: first, Last: last}
 	if err := s.shareLoss(ctx, nodes, bounds); err != nil {
 		return err
 	}
-	for _, span := range s.opts.Store.Lost().Records.Outside(bounds) {
-		for nodes := slices.Clone(nodes); ; {
-			_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
-			if err == nil {
-				break
+	return s.rebuildTokens(ctx, nodes, s.opts.Store.Lost().Records.Outside(bounds), mode)
+}
+
+// rebuildTokens repairs tokens across nodes. After a crash, it treats a damaged peer like one that
+// is down. If that is the last peer, or if this node's own damage cannot heal, it skips the damaged
+// tokens instead. The caller keeps them dirty.
+func (s *Repairer) rebuildTokens(ctx context.Context, nodes []uint64, tokens damage.Tokens, mode recovery.Rebuild) error {
+	for _, span := range tokens {
+		_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
+		switch failed, ok := errors.AsType[*antientropy.NodeError](err); {
+		case !ok || !errors.Is(err, core.ErrDamaged) || mode != recovery.RebuildFromLive:
+		case failed.Node != s.opts.Self.ID && len(nodes) > 2:
+			others := slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == failed.Node })
+			err = s.rebuildTokens(ctx, others, damage.Tokens{span}, mode)
+		case failed.Node != s.opts.Self.ID || s.StorageHealth().Stuck:
+			corrupt := s.opts.Survey(ctx, []uint64{failed.Node})[failed.Node].Corrupt
+			if corrupt.Overlaps(span.First, span.Last) && !slices.Contains(corrupt, wholeRing) {
+				err = s.rebuildTokens(ctx, nodes, damage.Tokens{span}.Without(corrupt), mode)
 			}
-			failed, ok := errors.AsType[*antientropy.NodeError](err)
-			if !ok || !errors.Is(err, core.ErrDamaged) || failed.Node == s.opts.Self.ID || mode != recovery.RebuildFromLive || len(nodes) < 3 {
-				return err
-			}
-			nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == failed.Node })
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil

@@ -158,7 +158,7 @@ func TestLossOfUndecodableEntries(t *testing.T) {
 // garbleRecord makes the head of key undecodable.
 func (n *node) garbleRecord(t *testing.T, key []byte) {
 	op := core.Op{Key: core.HeadKey(core.DataPrefix(), ring.TokenOf(key).Hi, key), Value: []byte{0xff}}
-	require.NoError(t, n.opts.Store.Apply([]core.Op{op}, core.SyncLater))
+	require.NoError(t, n.opts.Store.Unguarded().Apply([]core.Op{op}, core.SyncLater))
 }
 
 // n1 has lost its disk, so n3 cannot heal its record. Neither the rebuild nor the repair of other
@@ -203,4 +203,37 @@ func TestUndecodableRecordDelaysOnlyItsKey(t *testing.T) {
 	record, err := n3.Data.Read(bad)
 	require.NoError(t, err)
 	require.Len(t, record, 1)
+}
+
+// n1 has crashed with unsynced writes, and n3 is down. A damaged record can then heal on neither n1
+// nor n2, but n1 must still serve the other keys again.
+func TestRebuildAfterCrashEndsDespiteUndecodableRecord(t *testing.T) {
+	for seed := range uint64(20) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			c := newCluster(t, 3, 3)
+			n1, n2 := c.start(1), c.start(2)
+			keys := fill(t, n1, n2)
+			var missed [][]byte
+			for i := range 200 {
+				missed = append(missed, fmt.Append(nil, i))
+				n2.overwrite(t, missed[i], 1, []byte("missed"))
+			}
+			for range 1 + rng.IntN(3) {
+				n, bad := c.nodes[1+rng.Uint64N(2)], keys[rng.IntN(len(keys))]
+				n.garbleRecord(t, bad)
+				_, _ = n.Data.Read(bad)
+				require.ErrorIs(t, n.heal(t.Context(), false), errTooFewReplicas)
+			}
+			require.NoError(t, errors.Join(n1.Recovery.SetRebuild(recovery.RebuildFromLive), n1.MarkOwnedDirty()))
+			n1.opts.Self.Incarnation = 2
+			n1.tryRebuild(t.Context(), recovery.RebuildFromLive)
+			require.True(t, n1.state().Complete())
+			for _, key := range missed {
+				record, err := n1.Data.Read(key)
+				require.NoError(t, err)
+				require.Len(t, record, 1)
+			}
+		})
+	}
 }
