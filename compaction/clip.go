@@ -47,7 +47,8 @@ func (c *clip) rangeOf(tables []*manifest.Table) keyRange {
 		r.lo = c.lo
 	}
 	if c.hi != nil && !r.endsBefore(c.hi) {
-		r.hi, r.hiExclusive = c.hi, true
+		r.hi = c.hi
+		r.hiExclusive = true
 	}
 	return r
 }

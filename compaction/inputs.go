@@ -122,7 +122,8 @@ type inputReader struct {
 func (r *inputReader) open() (iterator.Iterator, error) {
 	var its []iterator.Iterator
 	for _, input := range r.in.plan.Inputs {
-		tables, clip := r.tables(input), r.in.plan.clipOf(input)
+		tables := r.tables(input)
+		clip := r.in.plan.clipOf(input)
 		if input.Level > 0 {
 			if len(tables) > 0 {
 				its = append(its, clip.iterator(r.openLevel(tables, input.Level == r.in.plan.Output)))

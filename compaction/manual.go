@@ -207,7 +207,8 @@ func (m *Manual) sliceL0(v *manifest.Version, d Damage, room int64) (*Plan, swee
 	overlapped := overlappingL0(v.Levels[0], rangeOfAll(tables))
 	c := m.clipFor(v, Input{0, overlapped})
 	if c == nil || d.hasAny(tables) {
-		c, tables = nil, overlapped
+		c = nil
+		tables = overlapped
 	}
 	limit := m.sliceBytes(room)
 	if plan := m.planMerge(v, d, Input{0, tables}, c, room); plan.Bytes() <= limit && !d.Blocks(plan) {
@@ -256,7 +257,8 @@ func (m *Manual) sliceLevel(v *manifest.Version, d Damage, room int64) (*Plan, s
 	for group := range cleanGroups(overlappingIn(v, level, after.rest)) {
 		longer := Input{level, append(run, group...)}
 		// A detour has to free the level for L0 tables that may lie outside the range.
-		c, outside := (*clip)(nil), false
+		var c *clip
+		outside := false
 		if !after.detour {
 			c = m.clipFor(v, longer)
 			outside = level < bottom && !slices.ContainsFunc(group, func(t *manifest.Table) bool { return !m.isOutside(t) })
@@ -274,7 +276,8 @@ func (m *Manual) sliceLevel(v *manifest.Version, d Damage, room int64) (*Plan, s
 			after.splits++
 			return &Plan{Inputs: plan.Inputs[:1], Output: level, Reason: reasonManual, grandparents: plan.Inputs[1].Tables, maxOverlap: max(1, limit/2)}, after
 		case !skip:
-			run, runClip = longer.Tables, c
+			run = longer.Tables
+			runClip = c
 		}
 	}
 	if len(run) == 0 {

@@ -34,7 +34,8 @@ func compactRangeDels(order *ikey.Order, in *rangedel.Set, snapshots []uint64, b
 // its inputs in memory, and they take too little disk space for a policy to notice them. The plan
 // reads about limit of them at most, unless one table or the last level has more. It is pure.
 func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Plan {
-	l0, level := v.Levels[0], nextLevelInUse(v, 0)
+	l0 := v.Levels[0]
+	level := nextLevelInUse(v, 0)
 	var below uint64
 	if level < bottom {
 		below = rangeDeletes(v.Levels[level])

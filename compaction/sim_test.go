@@ -85,7 +85,8 @@ func TestFirstSteps(t *testing.T) {
 			rng := rand.New(rand.NewSource(1))
 			tr := newTree(t, small)
 			tr.policy = newPolicy(small)
-			limit, divided := 6*small.TargetFileBytes, 0
+			limit := 6 * small.TargetFileBytes
+			divided := 0
 			for round := range 80 {
 				tr.flushRandom(rng, "", int(small.TargetFileBytes/200))
 				for steps := 0; round%20 == 19 && tr.policy.Debt(tr.v) > 0; steps++ {

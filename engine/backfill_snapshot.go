@@ -50,7 +50,8 @@ func (m *missedBackfill) storedIn(span *readSpan) []byte {
 	if run < 0 {
 		return nil
 	}
-	entries, order := m.runs[run].entries, span.family.meta.Order
+	entries := m.runs[run].entries
+	order := span.family.meta.Order
 	i := sort.Search(len(entries), func(i int) bool { return span.lower == nil || order.Compare(entries[i].Key.User, span.lower) >= 0 })
 	if i == len(entries) || span.endsBefore(entries[i].Key.User) {
 		return nil

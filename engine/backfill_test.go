@@ -274,7 +274,8 @@ func TestTransactionsMissBackfill(t *testing.T) {
 	for i, tx := range txs {
 		read := reads[i/2]
 		if i%2 == 1 {
-			tx, read.conflict = tx.In(other), read.conflict || read.lower == "a"
+			tx = tx.In(other)
+			read.conflict = read.conflict || read.lower == "a"
 		}
 		if read.upper == "" {
 			value, _ := tx.Get([]byte(read.lower)) // most keys are absent

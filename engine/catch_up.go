@@ -120,7 +120,8 @@ func (c *catchUp) runDueSteps(seed uint64) (progress bool) {
 		cost, ok := c.runStep(f, func(v *manifest.Version) *compaction.Plan { return c.pickStep(f, v) })
 		c.spent += cost
 		if ok {
-			progress, queue = true, append(queue, f)
+			progress = true
+			queue = append(queue, f)
 		}
 	}
 	return progress

@@ -45,7 +45,8 @@ func TestCloseCatchesUp(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				mem, r := vfs.NewMem(), rand.New(rand.NewPCG(1, 2))
+				mem := vfs.NewMem()
+				r := rand.New(rand.NewPCG(1, 2))
 				fs := vfs.NewFault(mem)
 				opts := slowBackground(fs)
 				opts.DisableCatchUp = c.disable
@@ -72,7 +73,8 @@ func TestCloseCatchesUp(t *testing.T) {
 
 func TestOpenCatchesUpWithoutClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fs, r := vfs.NewMem(), rand.New(rand.NewPCG(1, 2))
+		fs := vfs.NewMem()
+		r := rand.New(rand.NewPCG(1, 2))
 		for range 30 {
 			db := open(t, "db", slowBackground(fs))
 			require.Less(t, db.Metrics().Levels[0].Tables, 12)

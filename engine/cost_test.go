@@ -70,7 +70,8 @@ func (c *costRun) runBriefly(memtable int64) {
 	t := c.t
 	defer func() { require.NoError(t, c.db.Close()) }()
 	var compacted, inRun atomic.Int64
-	c.opts.MemtableSize, c.opts.MemoryBudget = memtable, 64<<20
+	c.opts.MemtableSize = memtable
+	c.opts.MemoryBudget = 64 << 20
 	c.opts.ShrinkTables()
 	c.opts.Events = &engine.Events{Compacted: func(info engine.CompactionInfo) {
 		compacted.Add(info.BytesWritten)

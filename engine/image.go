@@ -56,7 +56,9 @@ func (im image) addMemtables(ctx context.Context, states readStates, fsys vfs.FS
 	}
 	for i, rs := range states {
 		env := rs.family.standaloneEnv(0)
-		env.FS, env.Dir, env.NowMillis, env.MinBlobSize = fsys, dir, 0, 0
+		env.FS, env.Dir = fsys, dir
+		env.NowMillis = 0
+		env.MinBlobSize = 0
 		env.NewFileNum = func() uint64 {
 			lastNum++
 			return lastNum

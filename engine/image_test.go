@@ -45,8 +45,10 @@ func (o *overtaker) step() error {
 	state := maps.Clone(o.states[len(o.states)-1])
 	o.states = append(o.states, state)
 	name := o.db.Families()[o.rng.IntN(len(o.db.Families()))]
-	f, prefix := existingFamily(o.db, name), strings.TrimPrefix(familyPrefix(name), familyPrefix(engine.DefaultFamily))
-	key, id := fmt.Sprint("k", o.rng.IntN(5)), fmt.Sprint(len(o.states))
+	f := existingFamily(o.db, name)
+	prefix := strings.TrimPrefix(familyPrefix(name), familyPrefix(engine.DefaultFamily))
+	key := fmt.Sprint("k", o.rng.IntN(5))
+	id := fmt.Sprint(len(o.states))
 	switch kind := o.rng.IntN(8); {
 	case kind == 0:
 		return toggleFamily(state, fmt.Sprint("f", o.rng.IntN(2)))(o.db)

@@ -23,7 +23,8 @@ import (
 func newSectorFixture(t *testing.T, seed uint64) (f *damageFixture, table, blob string) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	f = newDamageFixture(t, engine.Leveled)
-	f.opts.RepairGrace, f.opts.ListL0Keys = time.Hour, rng.IntN(2) == 0
+	f.opts.RepairGrace = time.Hour
+	f.opts.ListL0Keys = rng.IntN(2) == 0
 	f.opts.Compression = []engine.Compression{engine.NoCompression, engine.Snappy, engine.Zstd}[rng.IntN(3)]
 	if rng.IntN(3) == 0 {
 		f.opts.PartitionAbove(1)
@@ -31,7 +32,8 @@ func newSectorFixture(t *testing.T, seed uint64) (f *damageFixture, table, blob 
 	f.opts.NoSurveys()
 	lo, hi := fixtureKey(7), fixtureKey(8)
 	if seed%5 == 4 {
-		f.opts.Comparator, hi = engine.ReverseBytewise(), fixtureKey(6)
+		f.opts.Comparator = engine.ReverseBytewise()
+		hi = fixtureKey(6)
 	}
 	f.reopen(func() {
 		f.fs = vfs.NewMem()

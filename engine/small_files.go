@@ -15,7 +15,8 @@ func (db *DB) smallFileBytes() int64 {
 // pickCheapCompaction returns a plan that reduces the number of files and reads at most about one
 // table's worth of data, or nil. The caller must hold db.mu.
 func (f *Family) pickCheapCompaction(version *manifest.Version) *compaction.Plan {
-	db, o := f.db, f.compactionOptions()
+	db := f.db
+	o := f.compactionOptions()
 	damage := db.damage.set()
 	busy := f.reservations.Avoiding(damage)
 	if len(version.Levels[0]) >= crowdedL0 {

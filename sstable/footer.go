@@ -126,7 +126,8 @@ func (f *footer) decodeContext(file string, b []byte, off int64) error {
 // so that it turns the checksums off. No checksum protects those fields. The Reader therefore
 // believes an unusual value only if the footer also leads to a well-formed metaindex.
 func (r *Reader) checkFooter(tail *block.Readahead) error {
-	f, src := r.footer, *r.src
+	f := r.footer
+	src := *r.src
 	checked := f.checksum.Known() && f.checksum != block.ChecksumNone
 	if checked && f.version <= maxVersion {
 		return nil

@@ -129,7 +129,8 @@ func awaitEmptyBudget(t *testing.T, n *Node, what string) {
 func TestEveryMethodBoundsLargeRequests(t *testing.T) {
 	const large, medium, background = 1 << 20, 8 << 10, 8 << 20
 	n := newTestCluster(t, 1).nodes["n1"]
-	c, methods := newRawClient(t, n), registeredMethods(t, n)
+	c := newRawClient(t, n)
+	methods := registeredMethods(t, n)
 	depth := 1
 	if testing.Short() {
 		depth = 0

@@ -34,7 +34,8 @@ func (e *TornError) Error() string {
 // record has a gap, and so is not merely unfinished.
 func (e *TornError) ExtendTo(end int64) {
 	if end > e.End {
-		e.End, e.Unfinished = end, false
+		e.End = end
+		e.Unfinished = false
 	}
 }
 

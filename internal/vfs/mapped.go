@@ -55,7 +55,8 @@ type mappedFile struct {
 func (m *mappedFile) WriteAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) && err == nil {
 		var written int
-		part, at := p[n:min(len(p), n+maxStore)], off+int64(n)
+		part := p[n:min(len(p), n+maxStore)]
+		at := off + int64(n)
 		if time.Since(m.leaseStart) < mappingLease {
 			written, err = m.store(part, at)
 		} else {

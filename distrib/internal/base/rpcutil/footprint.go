@@ -7,9 +7,11 @@ import (
 )
 
 const (
-	// A decoded message takes about messageBytes, plus fieldBytes for each field of its type. An
-	// element of another list takes at most elementBytes.
-	messageBytes, fieldBytes, elementBytes = 48, 16, 16
+	// A decoded message takes about messageBytes, plus fieldBytes for each field of its type.
+	messageBytes = 48
+	fieldBytes   = 16
+	// elementBytes is the most that an element takes in a list of numbers or strings.
+	elementBytes = 16
 	// maxDepth bounds the nesting of messages. The generated decoders recurse without a limit.
 	maxDepth = 16
 )

@@ -37,7 +37,8 @@ func NewTable(t distrib.Type, data []byte, room int) Table {
 // Refs returns a reference to each member in the data, with spare capacity for the table's room. It
 // checks only the lengths of the members.
 func (t *Table) Refs() ([]Ref, error) {
-	data, start := t.data, min(lengthBytes, len(t.data))
+	data := t.data
+	start := min(lengthBytes, len(data))
 	refs := make([]Ref, Len(data), Len(data)+cap(t.added))
 	for i := range refs {
 		end := skipString(data, start)
@@ -50,7 +51,8 @@ func (t *Table) Refs() ([]Ref, error) {
 		if end > len(data) {
 			return nil, fmt.Errorf("decode a %s: element %d is truncated", t.typ, i)
 		}
-		refs[i], start = Ref{int32(start), int32(end)}, end
+		refs[i] = Ref{int32(start), int32(end)}
+		start = end
 	}
 	if start < len(data) {
 		return nil, fmt.Errorf("decode a %s: %d bytes follow the last member", t.typ, len(data)-start)
@@ -117,7 +119,8 @@ func (t *Table) Encode(refs []Ref, count int) ([]byte, error) {
 		case r.start == run.end:
 			run.end = r.end
 		default:
-			data, run = append(data, t.data[run.start:run.end]...), r
+			data = append(data, t.data[run.start:run.end]...)
+			run = r
 		}
 	}
 	return append(data, t.data[run.start:run.end]...), nil

@@ -18,7 +18,8 @@ const (
 	maxParallelKeys = 32
 	// The requests that share a write may run for minApplyTime, plus the transfer time of the
 	// value, up to maxApplyTime. The remaining ones are left to another write.
-	minApplyTime, maxApplyTime = 50 * time.Millisecond, 300 * time.Millisecond
+	minApplyTime = 50 * time.Millisecond
+	maxApplyTime = 300 * time.Millisecond
 
 	errShuttingDown command.Error = "TRYAGAIN the node is shutting down"
 )
@@ -160,7 +161,8 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 // their share of the time has passed. It returns their number, or 1 and the error of the first. The
 // error of a later request becomes its reply. A request's claim needs to cover only its reply.
 func runRequests(requests []*request, claims []claim, k *state, w workspace) (count int, err error) {
-	began, limit := time.Now(), min(minApplyTime+transferTime(&k.Entry), maxApplyTime)/time.Duration(w.changes)
+	began := time.Now()
+	limit := min(minApplyTime+transferTime(&k.Entry), maxApplyTime) / time.Duration(w.changes)
 	for i, r := range requests {
 		r.reply, err = r.op.run(k, w.reserve, claims[i].reserve)
 		switch {

@@ -93,7 +93,8 @@ func (s *Server) storedScript(sha string) (source []byte, ok bool) {
 // storeScript makes a script available to all nodes. Read-only clients must not fill the disks, so
 // the node stores at most about scriptCacheBytes for all of them until it restarts.
 func (c *conn) storeScript(sha string, source []byte) error {
-	s, mayWrite := c.server, c.checkWrite() == nil
+	s := c.server
+	mayWrite := c.checkWrite() == nil
 	if _, ok := s.storedScript(sha); ok {
 		return nil
 	}

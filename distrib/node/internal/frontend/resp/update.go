@@ -124,7 +124,8 @@ func (q *updateQueues) run(ctx context.Context, at location, ch change, deadline
 		if !isShared || !ch.canWait() {
 			return u.err
 		}
-		lacks, deadline = int(shortage.shortageError), u.deadline
+		lacks = int(shortage.shortageError)
+		deadline = u.deadline
 	}
 }
 

@@ -33,7 +33,9 @@ func borrowFrom(batch []*queuedUpdate) reserveFunc {
 // returns u and all others that were waiting, and the caller must queue them. In the second, it
 // returns none. The command of u must be the first of its pipeline.
 func (q *updateQueues) awaitMemory(at location, u *queuedUpdate, bytes int) (group []*queuedUpdate, _ error) {
-	m, began, stopped := u.memory.memory, time.Now(), make(chan struct{})
+	m := u.memory.memory
+	began := time.Now()
+	stopped := make(chan struct{})
 	ctx, cancel := context.WithCancel(m.server.closing)
 	defer cancel()
 	u.stopWaiting = func() {

@@ -173,7 +173,8 @@ func (ss *session) read() {
 // receive starts the operations in one message. It decodes only a few at a time, because a task
 // takes far more memory than the smallest encoded request.
 func (ss *session) receive(message []byte) error {
-	now, capacity, count := time.Now(), 0, 0
+	now := time.Now()
+	var capacity, count int
 	tasks := ss.received[:0]
 	err := rpcutil.EachRequest(message, func(request []byte) error {
 		count++

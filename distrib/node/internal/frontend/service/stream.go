@@ -96,7 +96,8 @@ func (g Gate) Wrap(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 				return err
 			}
 			defer s.call.End()
-			s.clientStream, s.maxRequestBytes = m.ClientStreams, maxStreamRequestBytes
+			s.clientStream = m.ClientStreams
+			s.maxRequestBytes = maxStreamRequestBytes
 			if "/"+desc.ServiceName+"/"+m.StreamName == api.KV_Session_FullMethodName {
 				s.maxRequestBytes = api.MaxRequestBytes
 			}

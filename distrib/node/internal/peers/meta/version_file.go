@@ -36,7 +36,8 @@ func formatVersionFile(v uint32) string { return fmt.Sprint(v) + strings.Repeat(
 func parseVersionFile(text string) (v uint32, checked bool) {
 	number, rest, _ := strings.Cut(text, "\n")
 	n, err := strconv.ParseUint(strings.TrimSpace(number), 10, 16)
-	switch v = uint32(n); {
+	v = uint32(n)
+	switch {
 	case err != nil:
 		return 0, false
 	case text == formatVersionFile(v):
@@ -81,6 +82,7 @@ func (f *VersionFile) Raise(v uint32) error {
 	if err != nil && v > f.version { // otherwise v is recorded, and a full disk must not stop the node
 		return fmt.Errorf("record version %d of the directory: %w", v, err)
 	}
-	f.version, f.current = max(v, f.version), err == nil
+	f.version = max(v, f.version)
+	f.current = err == nil
 	return nil
 }

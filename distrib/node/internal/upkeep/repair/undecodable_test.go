@@ -220,7 +220,8 @@ func TestRebuildAfterCrashEndsDespiteUndecodableRecord(t *testing.T) {
 				n2.overwrite(t, missed[i], 1, []byte("missed"))
 			}
 			for range 1 + rng.IntN(3) {
-				n, bad := c.nodes[1+rng.Uint64N(2)], keys[rng.IntN(len(keys))]
+				n := c.nodes[1+rng.Uint64N(2)]
+				bad := keys[rng.IntN(len(keys))]
 				n.garbleRecord(t, bad)
 				_, _ = n.Data.Read(bad)
 				require.ErrorIs(t, n.heal(t.Context(), false), errTooFewReplicas)

@@ -8,7 +8,11 @@ import (
 // collectionSize implements spec.allocates for the commands on collections. It covers the index of
 // the arguments, the references, the reply and the new value.
 func collectionSize(name string, e *Entry, args [][]byte) int {
-	const nameBytes, pairBytes, argumentBytes = 96, 208, 256
+	const (
+		nameBytes     = 96  // for each name in the reply
+		pairBytes     = 208 // for each name with a value or a score
+		argumentBytes = 256 // for each argument
+	)
 	size := 0
 	for _, arg := range args {
 		size += len(arg)

@@ -58,7 +58,8 @@ func (f collectionFunc) on(t distrib.Type, name string) func(*Entry, [][]byte) R
 func (f collectionFunc) apply(t distrib.Type, asWhole bool, e *Entry, args [][]byte) (reply Reply, err error) {
 	c := &members{typ: t, table: collection.NewTable(t, e.Value, len(args)), args: args}
 	if asWhole {
-		c.list, c.unlisted = []ref{c.table.Whole()}, collection.Len(e.Value)-1
+		c.list = []ref{c.table.Whole()}
+		c.unlisted = collection.Len(e.Value) - 1
 	} else if c.list, err = c.table.Refs(); err != nil {
 		return Null, err
 	}

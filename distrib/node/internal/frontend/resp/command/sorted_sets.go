@@ -104,7 +104,8 @@ func (o addOptions) run(c *members, args [][]byte) (Reply, error) {
 // sortAdded restores the order of a sorted set after calls of put.
 func (c *members) sortAdded() {
 	compare := func(a, b ref) int { return collection.Compare(c.table.Member(a), c.table.Member(b)) }
-	added, kept := make([]ref, 0, len(c.args)/2), c.list[:0]
+	added := make([]ref, 0, len(c.args)/2)
+	kept := c.list[:0]
 	for _, r := range c.list {
 		if r.IsAdded() {
 			added = append(added, r)
@@ -116,7 +117,8 @@ func (c *members) sortAdded() {
 	for i, r := range slices.Backward(added) { // merges in place, from the tail
 		at, _ := slices.BinarySearchFunc(kept, r, compare)
 		copy(c.list[at+i+1:], kept[at:])
-		c.list[at+i], kept = r, kept[:at]
+		c.list[at+i] = r
+		kept = kept[:at]
 	}
 }
 
