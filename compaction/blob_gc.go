@@ -262,8 +262,8 @@ func excessSparseFiles(files []*manifest.Blob, all int) (sparse []*manifest.Blob
 	return sparse
 }
 
-// planFirstFiles is planRelocation for the first of files, and for the following ones while their
-// live values fit in liveBytes.
+// planFirstFiles calls planRelocation for as many of the first files as have at most liveBytes of
+// live values, and for at least one. The plan rewrites up to tableBytes of tables.
 func (u *blobUsage) planFirstFiles(v *manifest.Version, busy *Reservations, files []*manifest.Blob, liveBytes, tableBytes int64) *Plan {
 	relocate, referrers := make(map[uint64]bool), make(map[uint64]bool)
 	for i, b := range files {
@@ -291,6 +291,7 @@ func planRelocation(v *manifest.Version, busy *Reservations, relocate, referrers
 	return nil
 }
 
+// planRelocationIn is like planRelocation, for the first such tables of one level.
 func planRelocationIn(v *manifest.Version, busy *Reservations, level int, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
 	tables := v.Levels[level]
 	for i := 0; i < len(tables); i++ {

@@ -70,7 +70,7 @@ func (c *clip) tombstones(l rangedel.List) (kept rangedel.List) {
 	return kept
 }
 
-// holds reports whether t has an entry or a range tombstone within c.
+// holds reports whether t has an entry or a range tombstone within c, which must not be inverted.
 func (c *clip) holds(env *Env, t *manifest.Table) (bool, error) {
 	r, release, err := env.OpenTable(t)
 	if err != nil {
@@ -150,6 +150,7 @@ func (it *clippedIterator) forward(valid bool) bool {
 	return valid
 }
 
+// backward is like forward, in the other direction.
 func (it *clippedIterator) backward(valid bool) bool {
 	for valid && !it.keeps(it.Key().User) {
 		bound := it.hi

@@ -71,7 +71,7 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 			}
 		}
 	}
-	if env.Seed != 0 && visited > 0 {
+	if env.Seed != 0 && visited > 0 { // extrapolate from the visited tables
 		waste = int64(float64(waste) * float64(total) / float64(visited))
 	}
 	blobs, _ := Reclaimed(nil).sum(env.Version)

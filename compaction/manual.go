@@ -35,7 +35,7 @@ import (
 type Manual struct {
 	o         Options
 	keys      keyRange
-	bounds    *clip           // contains keys
+	bounds    *clip           // the range of keys, with an exclusive end
 	whole     bool            // the range has no bounds
 	outside   map[uint64]bool // for each probed table, whether it has no entry within bounds
 	lastBlob  uint64          // step 4 ignores newer blob files; 0 before that step

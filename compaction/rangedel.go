@@ -32,7 +32,8 @@ func compactRangeDels(order *ikey.Order, in *rangedel.Set, snapshots []uint64, b
 // PickRangeDeletes returns a plan that moves range tombstones down if L0 and the next level in use
 // have more than limit of them, and otherwise nil. A compaction keeps the range tombstones of all
 // its inputs in memory, and they take too little disk space for a policy to notice them. The plan
-// reads about limit of them at most, unless one table or the last level has more. It is pure.
+// reads at most about limit of them, unless one table or the last level has more.
+// PickRangeDeletes is pure.
 func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Plan {
 	l0 := v.Levels[0]
 	level := nextLevelInUse(v, 0)

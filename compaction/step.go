@@ -34,7 +34,7 @@ func FirstStep(v *manifest.Version, plan *Plan, d Damage, limit int64, o Options
 // tables, which may exceed their target size a little.
 func (o Options) stepOverlap() int64 { return o.fileBytes(bottom) * 5 / 2 }
 
-// stepFromL0 takes the oldest of tables to a free level, in pieces that later steps can merge one
+// stepFromL0 moves the oldest of tables to a free level, in pieces that later steps can merge one
 // at a time. If L1 is in the way and is too large for a merge, it moves a part of L1 instead.
 func stepFromL0(v *manifest.Version, tables []*manifest.Table, reason string, limit int64, o Options) *Plan {
 	step := planL0Slice(v, tables, nil, limit, reason)

@@ -44,8 +44,8 @@ type SurveyEnv struct {
 	RangeDels func(*manifest.Table) (*rangedel.Set, error)
 	// Budget limits the work of Update, which subtracts from it. A lookup in memory costs 1.
 	Budget int
-	// Seed, if not 0, is for a survey that will not live to see all tables. Update then visits them
-	// in a random order, and Garbage takes those that it has visited as typical.
+	// Seed, if not 0, is for a survey that ends before it has visited all tables. Update then
+	// visits them in a random order, and Garbage extrapolates from the visited ones.
 	Seed uint64
 }
 

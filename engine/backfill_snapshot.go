@@ -63,7 +63,7 @@ func (m *missedBackfill) storedIn(span *readSpan) []byte {
 // unref it.
 func (s *snapshotState) loadReadState(f *Family) (*readState, error) {
 	rs, err := f.loadReadState()
-	missed := s.missed.Load() // second, since a backfill sets it before it replaces the read state
+	missed := s.missed.Load() // after rs, because a backfill sets it before it replaces rs
 	i := missed.index(f)
 	if err != nil || i < 0 {
 		return rs, err

@@ -13,7 +13,7 @@ import (
 // Catching up.
 //
 // A program that keeps its database open only briefly ends before a background compaction does,
-// and before the first survey. It would never get space back. The Close of such a run therefore
+// and before the first survey. It would never reclaim space. The Close of such a run therefore
 // performs the due compactions itself:
 //
 //  1. It surveys a few random tables, and more of them for as long as that finds garbage.
@@ -23,7 +23,7 @@ import (
 // If a program exits without Close, the next Open catches up instead, once L0 is crowded. Every
 // Open also merges small files, because each one adds a table with the replayed writes.
 const (
-	// shortRun is the age from which a DB relies on its background work.
+	// shortRun is the time after Open from which Close leaves compactions to background work.
 	shortRun = time.Minute
 	// catchUpMemtables is the budget of one run: the bytes that it may compact, in memtables.
 	catchUpMemtables = 3
@@ -37,8 +37,8 @@ const (
 type catchUp struct {
 	db       *DB
 	openedAt time.Time
-	atOpen   bool  // the previous run ended without Close and without a flush
-	spent    int64 // bytes of the budget
+	atOpen   bool  // L0 is crowded, and the previous run had neither a Close nor a flush
+	spent    int64 // the used part of the budget, in bytes
 }
 
 // notePreviousRun inspects the recovered manifest. Each Open starts a new one, so a table with a

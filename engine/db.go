@@ -114,8 +114,9 @@ type readCounters struct {
 // damage to them as ErrCorruption. Close releases the resources even if it returns an error.
 //
 // Close also tries to flush the memtables if the next open would have to replay 4 MiB or more. If
-// the database has been open for less than a minute, Close then runs the compactions that are due,
-// up to three times Options.MemtableSize. It only logs their errors. See Options.DisableCatchUp.
+// the database has been open for less than a minute, Close then runs the compactions that are due.
+// It compacts about three times Options.MemtableSize at most, and only logs their errors. See
+// Options.DisableCatchUp.
 //
 // Close may be called concurrently with other methods, which then either complete or return
 // ErrClosed. A second Close returns ErrClosed.

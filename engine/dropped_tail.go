@@ -39,7 +39,7 @@ type DroppedTail struct {
 	// hold only the segment's blocks from Offset on.
 	KeptAs string
 	// Unfinished means that the tail is the undamaged start of one record, as a kill leaves it.
-	// That record was never synced, given that a synced sector does not read as never written.
+	// That record was never synced, unless the disk has reverted a synced sector to its old data.
 	Unfinished bool
 }
 

@@ -17,7 +17,7 @@ import (
 // A checkpoint or a backup holds exactly the data that a read sees at one moment: the tables of all
 // column families, and their memtables up to the visible sequence number. The tables alone are not
 // a state of the database, because any change that bypasses the WAL can put them ahead of the
-// memtables. The flush at the start of a copy only leaves less to write.
+// memtables. A copy starts with a flush only to reduce the data that it has to write itself.
 
 // image is the metadata of an independent copy of a database.
 type image struct {

@@ -114,8 +114,8 @@ func (db *DB) admitFlush(ctx context.Context) (done func(), _ error) {
 	return db.admitJob(ctx, db.pool.flushBuffers, env.FlushMemory(), func() bool { return true })
 }
 
-// runCompaction calls compaction.Run once the pool has room for its buffers, or if a write or
-// Close has waited too long for that.
+// runCompaction calls compaction.Run once the pool has room for its buffers. It may run without
+// that room if a write is stalled or Close has begun.
 func (db *DB) runCompaction(ctx context.Context, env *compaction.Env, plan *compaction.Plan) (*compaction.Result, error) {
 	stalled := func() bool { return db.closed.Load() || db.stall.metrics(walState{}).CurrentCause != "" }
 	done, err := db.admitJob(ctx, db.pool.compactionBuffers, env.RunMemory(plan), stalled)

@@ -123,7 +123,7 @@ type SpaceMetrics struct {
 	Blobs       int64 // all blob files, not counting punched holes
 	Logs        int64 // WAL segments, including preallocated and recycled space
 	Reserve     int64 // space that is held so that deletes and recovery work on a full disk
-	Disk        int64 // the sum of the above and all other files in the directory, but not in "lost"
+	Disk        int64 // the sum of the above and all other files, except those in subdirectories
 }
 
 // CompactionMetrics counts flushes and compactions.

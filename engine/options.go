@@ -229,7 +229,8 @@ type Options struct {
 	CompactionRate int64
 	// DisableCatchUp keeps Close from running the compactions that are due. By default it runs a
 	// bounded amount of them if the database has been open for less than a minute, so that a
-	// short-lived program gets its space back. The option suits a server that must stop at once.
+	// short-lived program reclaims space. If such a program exits without Close, the next Open may
+	// run them instead, and the option disables that too. It suits a server that must stop at once.
 	DisableCatchUp bool
 	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
 	// MiB/s, and a negative number removes the limit. Check is never limited.

@@ -28,6 +28,7 @@ type snapshotState struct {
 	db     *DB
 	seq    uint64
 	closed atomic.Bool // set before seq is removed from DB.snaps
+	// missed is the backfill that has committed since the snapshot was created, or nil.
 	missed atomic.Pointer[missedBackfill]
 }
 
@@ -125,6 +126,7 @@ func (s *snapshots) count() int {
 	return len(s.seqs)
 }
 
+// open returns the snapshots that callers have created and not yet closed.
 func (s *snapshots) open() []*snapshotState {
 	s.mu.Lock()
 	defer s.mu.Unlock()

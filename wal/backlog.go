@@ -56,7 +56,7 @@ type backlogFile struct {
 	lastRecord []int64 // for each slot, the ID of the last record that needs it
 	runStart   int     // the first slot of the current run
 	next, end  int64   // the unused part of the current run, relative to the first slot
-	// head has a header and the start of its payload, so that a small record needs only one write.
+	// head holds a record's header and the start of its payload, so a small record needs one write.
 	head [2 << 10]byte
 }
 

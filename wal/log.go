@@ -56,7 +56,7 @@
 // segment. Records left from its previous use carry a different log number, and a reader treats
 // them as the end of the log. The log starts a new fragment at every multiple of 4 KiB, so the page
 // after the last write holds either zeros or an intact old fragment. Anything else there is damage.
-// A kill can stop a write between any two pages. The last record is then TornError.Unfinished.
+// A kill can stop a write between any two pages. The reader then sets TornError.Unfinished.
 //
 // Records that are committed without a sync are also copied to a small file, from which ReadBacklog
 // recovers them if the process is killed. The comment at the top of backlog.go has its format.

@@ -12,7 +12,8 @@ const (
 	// MaxBatchKeys is the largest number of keys in a batch.
 	MaxBatchKeys = 4096
 	// MaxRequestBytes is the size of the largest request message. A client must split a larger
-	// batch. Scans and watches are limited to 16 KiB, and other services' requests mostly to 1 MiB.
+	// batch. A request for a scan or a watch has at most 16 KiB. Most requests to other services
+	// have at most 1 MiB.
 	MaxRequestBytes = 32 << 20
 	// MaxResponseBytes is the size of the largest response message. It is enough for a key with
 	// the maximum number of siblings, each of the maximum size.

@@ -47,7 +47,7 @@ func (a *auditEntry) begin(request string) {
 	a.log("administrative action requested", "request", request)
 }
 
-// beginWith logs a request, unless the entry has one.
+// beginWith logs a request, unless the entry has already logged one.
 func (a *auditEntry) beginWith(request proto.Message) {
 	if !a.begun {
 		text, _ := protojson.Marshal(request) // a decoded message is valid, and so are the node's own

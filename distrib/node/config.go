@@ -40,9 +40,9 @@ type Config struct {
 	// HTTP is the host:port that serves the HTTP API, the web console, health checks, metrics and
 	// profiles. Port 0 picks a free port. If HTTP is empty, the node runs no HTTP server.
 	HTTP string
-	// HTTPHosts lists further host names under which a node without TLS serves the address HTTP. To
+	// HTTPHosts lists further host names under which a node without TLS serves its HTTP port. To
 	// prevent DNS rebinding, it otherwise accepts only IP addresses, localhost and the hosts of
-	// HTTP, Listen and Advertise. Health checks and the address Metrics work under any name.
+	// HTTP, Listen and Advertise. Health checks and the Metrics port work under any name.
 	HTTPHosts []string
 	// Metrics is the host:port that serves only metrics and the status codes of the health checks.
 	// It uses plain HTTP and needs no credentials, even if the node uses TLS. Port 0 picks a free

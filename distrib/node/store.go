@@ -74,7 +74,7 @@ func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSal
 	s.opts.Events = &engine.Events{Corruption: s.noteDamagedFile}
 	s.opts.RepairGrace = repairGrace
 	s.opts.ListL0Keys = true
-	s.opts.DisableCatchUp = true
+	s.opts.DisableCatchUp = true // a node must stop promptly
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
 		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))

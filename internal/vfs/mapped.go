@@ -41,7 +41,7 @@ func Map(f File, size int) File {
 // kernel deschedules the thread for that long between the check of the lease and the store.
 const (
 	mappingLease = 500 * time.Microsecond
-	// maxStore is the most that one check of the lease covers.
+	// maxStore is the number of bytes that one check of the lease covers.
 	maxStore = 64 << 10
 )
 

@@ -16,7 +16,7 @@ const (
 	maxDepth = 16
 )
 
-// Footprint describes what a decoder allocates for a message, apart from copies of its bytes.
+// Footprint describes the memory of a decoded message, apart from copies of its bytes.
 type Footprint struct {
 	Entries int   // the messages in its own repeated fields
 	Bytes   int64 // an estimate for all nested messages and lists

@@ -7,7 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-// RefBytes is the memory of a Ref.
+// RefBytes is the size of a Ref in memory.
 const RefBytes = 8
 
 // Ref refers to a member of a Table. The zero value refers to none.
@@ -18,8 +18,8 @@ type Ref struct {
 // IsAdded reports whether r is a result of Table.Add.
 func (r Ref) IsAdded() bool { return r.start < 0 }
 
-// Table holds the members of an encoded collection, and further ones. A caller changes the
-// collection by rearranging a slice of references, which costs a fraction of decoding it.
+// Table holds the members of an encoded collection, and the members that a caller adds. The caller
+// changes the collection by rearranging a slice of references, which costs far less than decoding.
 //
 // A Table never modifies the data. It is not safe for concurrent use.
 type Table struct {
@@ -28,8 +28,8 @@ type Table struct {
 	added []Member
 }
 
-// NewTable returns a table with the members in data, and room for further ones. An empty collection
-// has no data.
+// NewTable returns a table with the members in data, and capacity for room added members. An empty
+// collection has no data.
 func NewTable(t distrib.Type, data []byte, room int) Table {
 	return Table{typ: t, data: data, added: make([]Member, 0, room)}
 }
@@ -60,7 +60,8 @@ func (t *Table) Refs() ([]Ref, error) {
 	return refs, nil
 }
 
-// skipString returns the end of the string at an offset, which exceeds len(data) if it is short.
+// skipString returns the end of the string at offset. The result exceeds len(data) if the string is
+// truncated.
 func skipString(data []byte, offset int) int {
 	if offset+lengthBytes > len(data) {
 		return len(data) + 1

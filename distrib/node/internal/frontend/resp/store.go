@@ -36,7 +36,7 @@ type store struct {
 	retries    *retry.Throttler // for the operations that the node has shed
 	flushes    *FlushTable
 	updates    updateQueues
-	reads      updateQueues // only those that were short of memory
+	reads      updateQueues // the linearizable reads that were short of memory
 	sequences  core.SequencePool
 }
 
@@ -275,8 +275,8 @@ func (ch change) canWait() bool {
 
 // workspace is the memory and the time that the changes of one read and write share.
 type workspace struct {
-	reserve reserveFunc // for the state, and for all that a change drops when it returns
-	changes int
+	reserve reserveFunc // for the state, and for the temporary memory of each change
+	changes int         // the number of changes that share the time
 }
 
 // apply runs ch on the state of a key, and stores the result if ch has written. It uses the
@@ -287,9 +287,9 @@ func (s *store) apply(ctx context.Context, at location, level *api.Level, access
 	}
 	err := s.applyAlone(ctx, at, level, access, ch, deadline)
 	// A read that has already waited continues alone, because its reply may need the memory.
-	if lacks, isShort := errors.AsType[shortageError](err); isShort && level == linearizable && access == command.Read {
+	if shortage, isShort := errors.AsType[shortageError](err); isShort && level == linearizable && access == command.Read {
 		if ch.canWait() && ch.memory.memory.waited == 0 {
-			return s.reads.run(ctx, at, ch, deadline, int(lacks), s.runReads)
+			return s.reads.run(ctx, at, ch, deadline, int(shortage), s.runReads)
 		}
 	}
 	return err

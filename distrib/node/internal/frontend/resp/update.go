@@ -25,10 +25,10 @@ import (
 // A batch reads the key after all of its updates have arrived, and answers them only after its
 // swap. All of them can therefore take effect at that swap, or at the read if none of them writes.
 //
-// A batch also shares its working memory, which one of its updates lends it. If none can, they
-// leave the queue and wait for memory, so that they do not hold up cheaper updates. The first to
-// get memory ends the waits of the others, and they return to the queue together. They would
-// otherwise get the memory, and write, one at a time.
+// One update of a batch reserves the working memory for all. If none can, the updates leave the
+// queue and wait for memory, so that they do not hold up cheaper ones. The first to get memory ends
+// the waits of the others, and all return to the queue together. Otherwise each would get the
+// memory in turn, and need a write of its own.
 //
 // Linearizable reads that are short of memory form batches in the same way. They have their own
 // queues, so that they neither wait for a swap nor lead one.
@@ -99,18 +99,19 @@ func (q *updateQueues) wakeNextLeader(at location) {
 // batchFunc executes a batch, whose first update is its leader.
 type batchFunc func(ctx context.Context, at location, batch []*queuedUpdate) error
 
-// run applies ch atomically, as part of a batch. It first waits for lacks bytes of memory. ch may
-// be called several times, and on another goroutine. If it returns an error, it has no effect.
+// run applies ch atomically, as part of a batch. If missingBytes is positive, run first waits for
+// that much memory. ch may be called several times, and on another goroutine. If ch returns an
+// error, it has no effect.
 //
 // A batch runs with the permissions of its leader, so the caller must have checked those of its own
 // client.
-func (q *updateQueues) run(ctx context.Context, at location, ch change, deadline time.Time, lacks int, execute batchFunc) error {
+func (q *updateQueues) run(ctx context.Context, at location, ch change, deadline time.Time, missingBytes int, execute batchFunc) error {
 	for {
 		u := &queuedUpdate{change: ch, deadline: deadline, wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
 		group := []*queuedUpdate{u}
-		if lacks > 0 {
+		if missingBytes > 0 {
 			var err error
-			if group, err = q.awaitMemory(at, u, lacks); err != nil {
+			if group, err = q.awaitMemory(at, u, missingBytes); err != nil {
 				return err
 			}
 		}
@@ -124,7 +125,7 @@ func (q *updateQueues) run(ctx context.Context, at location, ch change, deadline
 		if !isShared || !ch.canWait() {
 			return u.err
 		}
-		lacks = int(shortage.shortageError)
+		missingBytes = int(shortage.shortageError)
 		deadline = u.deadline
 	}
 }
@@ -199,9 +200,9 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 	return err
 }
 
-// minAttempt returns the attempt number after whose failure the cluster reserves the key for long
-// enough to run a batch again. A slow batch would run out of time before it had counted that far.
-// The reservations last 20 ms, 80 ms, 320 ms and 1 s (package linear).
+// minAttempt returns the lowest attempt number for a batch that takes runTime. After attempts 1 to
+// 4 fail, package linear reserves the key for 20 ms, 80 ms, 320 ms and 1 s. The reservation must
+// outlast the next run of the batch, and a slow batch would time out if it counted up from 1.
 func minAttempt(runTime time.Duration) int {
 	switch {
 	case runTime < 20*time.Millisecond:

@@ -29,9 +29,10 @@ func borrowFrom(batch []*queuedUpdate) reserveFunc {
 	}
 }
 
-// awaitMemory waits until u or another update of the key has working memory. In the first case, it
-// returns u and all others that were waiting, and the caller must queue them. In the second, it
-// returns none. The command of u must be the first of its pipeline.
+// awaitMemory waits until u or another update of the key has working memory. If u gets it,
+// awaitMemory returns u and all other waiting updates, and the caller must queue them. If another
+// update gets it, that one queues u, and the group is empty. The command of u must be the first of
+// its pipeline.
 func (q *updateQueues) awaitMemory(at location, u *queuedUpdate, bytes int) (group []*queuedUpdate, _ error) {
 	m := u.memory.memory
 	began := time.Now()
@@ -46,7 +47,8 @@ func (q *updateQueues) awaitMemory(at location, u *queuedUpdate, bytes int) (gro
 	q.addShort(at, u)
 	err := m.grow(ctx, bytes)
 	m.reservation.Force(m.claimed) // a failed wait gives up the reservation of the arguments
-	if !u.admitted {               // as in conn.applyAt
+	// As in conn.applyAt, the wait does not count against the deadline of a new command.
+	if !u.admitted {
 		u.deadline = u.deadline.Add(time.Since(began))
 	}
 	close(stopped)

@@ -157,7 +157,7 @@ type gatedStream struct {
 	clientStream bool
 	timeSends    bool
 
-	maxRequestBytes int
+	maxRequestBytes int // the method's limit for one message
 
 	// request covers the latest message. After RecvMsg into a RawMessage, the caller releases it.
 	request         admission.Reservation
@@ -346,7 +346,7 @@ func (s *gatedStream) admit(size, pinned int) error {
 
 // reserve is like admit, without the method's limit.
 func (s *gatedStream) reserve(size, pinned int) error {
-	if s.maxRequestBytes == maxStreamRequestBytes { // see the overview
+	if s.maxRequestBytes == maxStreamRequestBytes { // the stream's admission.Call covers the request
 		return nil
 	}
 	if !s.clientStream {

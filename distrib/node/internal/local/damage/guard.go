@@ -48,7 +48,7 @@ type Guard struct {
 	// cancelBackfill keeps a suspension from waiting for the compactions that Backfill waits for.
 	cancelBackfill atomic.Pointer[context.CancelFunc]
 
-	undecodable reports
+	undecodable undecodableReports
 
 	metaMu sync.Mutex        // guards meta
 	meta   map[string][]byte // the entries of core.SpaceMeta; see meta.go

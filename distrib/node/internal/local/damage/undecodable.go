@@ -17,9 +17,9 @@ var ErrUndecodable = fmt.Errorf("a stored entry cannot be decoded: %w", core.Err
 // report the others again.
 const MaxUndecodable = 4096
 
-// reports holds the undecodable entries that wait for a quarantine. They need not be durable,
-// because the entries stay in the store until then.
-type reports struct {
+// undecodableReports holds the undecodable entries that wait for a quarantine. The reports need not
+// be durable, because the entries stay in the store until then.
+type undecodableReports struct {
 	mu     sync.Mutex
 	causes map[string]error // by store key
 }
@@ -47,14 +47,14 @@ func (g *Guard) Undecodable() (count int, example error) {
 }
 
 // keys returns the reported store keys in ascending order.
-func (r *reports) keys() []string {
+func (r *undecodableReports) keys() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Sorted(maps.Keys(r.causes))
 }
 
 // remove forgets the given sorted keys, and those that have become lost with them.
-func (r *reports) remove(keys []string, lost Lost) {
+func (r *undecodableReports) remove(keys []string, lost Lost) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.causes, func(key string, _ error) bool {

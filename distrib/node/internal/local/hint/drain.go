@@ -136,8 +136,8 @@ func (d *drainer) deliver(entries []core.PageEntry) error {
 	return d.target.RemovePage(entries)
 }
 
-// deliverAroundDamage delivers hints one by one, and returns those that the recipient took. It
-// gives up once the drain has met more damaged keys than fit in a page.
+// deliverAroundDamage delivers hints one by one, and returns those that the recipient accepted. It
+// fails once the recipient has refused more keys as damaged than fit in a page.
 func (d *drainer) deliverAroundDamage(entries []core.PageEntry) (sent []core.PageEntry, _ error) {
 	for i := range entries {
 		switch err := d.deliver(entries[i : i+1]); {

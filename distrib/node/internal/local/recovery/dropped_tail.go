@@ -8,8 +8,9 @@ import (
 
 // Overview of dropped tails
 //
-// After a crash, a store cannot tell a torn write from damage to its last fsync, and drops both.
-// The node may then have forgotten acknowledged writes, promises and accepted values.
+// A store cannot tell a write that a power failure has torn from damage to its last fsync, and
+// drops both. The node may then have forgotten acknowledged writes, promises and accepted values.
+// The store recognizes a write that a kill has interrupted, and does not report it.
 //
 //  1. The store durably notes the tail before it drops it; see TailReporter.
 //  2. The starting node calls MarkDroppedTail, and only then clears the store's note.

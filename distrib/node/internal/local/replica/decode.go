@@ -43,7 +43,8 @@ func (r *Replica) scanEntries(scan scanFunc, prefix, lower, upper []byte, visit 
 		case err != nil:
 			err = r.undecodable(storeKey, err)
 		case !isHead:
-		case token != ring.TokenOf(key).Hi: // the page would be out of order, and the key may never have been written
+		case token != ring.TokenOf(key).Hi:
+			// The page would be out of order, and the key may never have been written.
 			err = r.undecodable(storeKey, fmt.Errorf("store key %x has the wrong token", storeKey))
 		default:
 			err = visit(token, key, value)
@@ -84,6 +85,7 @@ func (r *Replica) decodeSeparate(key, encoded []byte) (register.State, error) {
 }
 
 // decodeInline decodes h.Register. h may be the head of key or its entry in the index of versions.
+// After a failure, decodeInline rereads the head to find out which of the two to report.
 func (r *Replica) decodeInline(key []byte, h *core.Head) (register.State, error) {
 	s, cause := register.DecodeState(h.Register)
 	if cause == nil {
@@ -99,7 +101,7 @@ func (r *Replica) decodeInline(key []byte, h *core.Head) (register.State, error)
 	return s, r.undecodableKey(versionPrefix, key, cause)
 }
 
-// decodeMarker checks the marker of key.
+// decodeMarker returns the marker of key, which must not be empty.
 func (r *Replica) decodeMarker(key, encoded []byte) (marker, error) {
 	if len(encoded) == 0 {
 		return nil, r.undecodableKey(firstDead, key, errors.New("the marker is empty"))

@@ -175,7 +175,7 @@ func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) 
 			return err
 		}
 	}
-	if h.Register != nil { // the recipient could not heal it
+	if h.Register != nil { // do not spread damage that the recipient could not heal
 		if _, err := r.decodeInline(key, &h); err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) 
 // listRegister adds the register with the given entry in core.SpaceRegister to a page.
 func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
 	if len(encoded) > 0 {
-		if _, err := r.decodeSeparate(key, encoded); err != nil { // the recipient could not heal it
+		if _, err := r.decodeSeparate(key, encoded); err != nil { // as in listCopy
 			return err
 		}
 		return b.add(key, core.PageEntry{Register: bytes.Clone(encoded)})

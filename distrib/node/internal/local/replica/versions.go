@@ -97,7 +97,7 @@ func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
 		return h, false, err
 	}
 	h, err = core.DecodeVersions(b)
-	return h, err == nil, nil // the next write, scan or Recheck has a malformed entry replaced
+	return h, err == nil, nil // a malformed entry is replaced after the next write, scan or Recheck
 }
 
 // readVersions is like readHead, but the result may lack all values and the register's history.

@@ -176,7 +176,7 @@ func (r *Replica) correctPage(span damage.Span) (end []byte, read int, err error
 
 // findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
 // the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
-// If an error concerns some keys, end is the first of them.
+// If individual keys cause an error, end is the first of them.
 func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte, read int, err error) {
 	wrong := map[string][]byte{} // the entry that each key should have
 	b := &pageBuilder{q: span.Request(), page: core.Page{End: span.Through}}

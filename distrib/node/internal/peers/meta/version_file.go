@@ -26,13 +26,14 @@ type VersionFile struct {
 
 	mu      sync.Mutex // guards the fields below and the file
 	version uint32     // in the file or in the cached topology; 0 in a new directory
-	current bool       // the file is formatVersionFile(version)
+	current bool       // the file holds formatVersionFile(version)
 }
 
 func formatVersionFile(v uint32) string { return fmt.Sprint(v) + strings.Repeat("\n", int(v)) }
 
-// parseVersionFile returns 0 if text is damaged. It also accepts a plain number, as release 0.3.0
-// or an operator writes it, unless that is too high for this release. Later releases write none.
+// parseVersionFile returns the version in text, or 0 if text is damaged. checked means that the
+// newlines confirm the number. Release 0.3.0 or an operator may also have written a plain number.
+// A plain number that is too high for this release is damage, because later releases write none.
 func parseVersionFile(text string) (v uint32, checked bool) {
 	number, rest, _ := strings.Cut(text, "\n")
 	n, err := strconv.ParseUint(strings.TrimSpace(number), 10, 16)

@@ -168,7 +168,7 @@ func (r *Reclaimer) loadProgress() (p progress, err error) {
 		return p, nil
 	}
 	if err == nil && json.Unmarshal(b, &p) != nil {
-		return progress{}, nil // that only repeats the work
+		return progress{}, nil // starting over only repeats the work
 	}
 	return p, err
 }

@@ -231,7 +231,7 @@ func (s *Repairer) SalvageKeys(r *core.KeysRequest) (page core.Page, err error) 
 	return page, err
 }
 
-// salvageReplica returns a replica that reads whatever is left of the records in store.
+// salvageReplica returns a replica that reads the decodable records in store.
 func (s *Repairer) salvageReplica(store core.Store) *replica.Replica {
 	return replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.opts.Self.ID, SkipUndecodable: func([]byte) {}})
 }

@@ -502,7 +502,7 @@ func (m *Rebalancer) firstToken(first, last uint64) (token uint64, found bool, e
 	for _, prefix := range [][]byte{core.DataPrefix(), core.RegisterPrefix()} {
 		lower, upper := core.TokenBounds(prefix, first, last)
 		if err := m.opts.Store.Scan(lower, upper, func(key, _ []byte) error {
-			var token [8]byte // the hand-off reports an undecodable key
+			var token [8]byte // pads a truncated key, which the handoff reports later
 			copy(token[:], key[len(prefix):])
 			last = min(last, binary.BigEndian.Uint64(token[:]))
 			found = true

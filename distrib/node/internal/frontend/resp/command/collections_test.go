@@ -80,8 +80,8 @@ func TestLimitsOfCollections(t *testing.T) {
 	require.Equal(t, "1", string(reply.Bytes), "a small reply must not retain the value")
 }
 
-// These commands once reserved most of a node's budget for one collection of tiny members, and a
-// pipeline of them was slower than the timeouts of clients.
+// If these commands decoded all members, one collection of tiny members would take most of a node's
+// budget, and a pipeline would outlast the timeouts of clients.
 func TestCommandsDecodeOnlyTheirMembers(t *testing.T) {
 	for typ, lines := range map[distrib.Type][]string{
 		distrib.TypeHash: {"hlen k", "hget k a", "hset k a 1", "hincrby k NEW 1", "hdel k 0", "hset k a 1 NEW 2", "hmget k a b", "hdel k a b"},
