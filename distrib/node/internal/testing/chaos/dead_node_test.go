@@ -107,4 +107,7 @@ func TestKillsBesideDeadNode(t *testing.T) {
 		tears += bytes.Count(log, []byte("ignoring a torn tail"))
 	}
 	t.Logf("%d of %d kills have torn a write", tears, kills)
+	if kills >= 100 { // a few random kills may all miss the writes
+		require.Positive(t, tears)
+	}
 }
