@@ -29,12 +29,12 @@ func compactRangeDels(order *ikey.Order, in *rangedel.Set, snapshots []uint64, b
 	return out
 }
 
-// PickRangeDeletes returns a plan that moves range tombstones down if L0 and the next level in use
-// have more than limit of them, and otherwise nil. A compaction keeps the range tombstones of all
-// its inputs in memory, and they take too little disk space for a policy to notice them. The plan
-// reads at most about limit of them, unless one table or the last level has more.
-// PickRangeDeletes is pure.
-func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Plan {
+// PickRangeDeletes reports whether L0 and the next level in use have more than limit range
+// tombstones. If so, it returns a plan that moves some down, unless busy is in the way. A
+// compaction keeps the range tombstones of all its inputs in memory, and they take too little disk
+// space for a policy to notice them. The plan reads at most about limit of them, unless one table
+// or the last level has more. PickRangeDeletes is pure.
+func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) (plan *Plan, excess bool) {
 	l0 := v.Levels[0]
 	level := nextLevelInUse(v, 0)
 	var below uint64
@@ -42,9 +42,8 @@ func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Pl
 		below = rangeDeletes(v.Levels[level])
 	}
 	if rangeDeletes(l0)+below <= limit {
-		return nil
+		return nil, false
 	}
-	var plan *Plan
 	if 2*below > limit {
 		most := slices.MaxFunc(v.Levels[level], func(a, b *manifest.Table) int { return cmp.Compare(a.Stats.RangeDeletes, b.Stats.RangeDeletes) })
 		plan = planPushDown(v, level, slices.Index(v.Levels[level], most), reasonTombstones)
@@ -55,9 +54,9 @@ func PickRangeDeletes(v *manifest.Version, busy *Reservations, limit uint64) *Pl
 		plan = newPlan(v, Input{0, l0}, level, reasonTombstones)
 	}
 	if !busy.canReserve(plan) {
-		return nil
+		return nil, true
 	}
-	return plan
+	return plan, true
 }
 
 func rangeDeletes(tables []*manifest.Table) (n uint64) {

@@ -422,7 +422,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	if plan := compaction.PickRangeDeletes(version, busy, db.pool.maxRangeDeletes()); plan != nil {
+	// Any other plan could read all of the excess, so it waits unless this one may never run.
+	mayBeStuck := damage != nil || db.disk.compactionBlocked.Load()
+	if plan, excess := compaction.PickRangeDeletes(version, busy, db.pool.maxRangeDeletes()); plan != nil || (excess && !mayBeStuck) {
 		return plan
 	}
 	if f.leaveToManual(version) {

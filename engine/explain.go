@@ -91,7 +91,7 @@ func (f *Family) Explain(key []byte) (*Explanation, error) {
 			if err != nil {
 				return nil, classify(err)
 			}
-			add(fmt.Sprintf("L%d %s", level, filename.Base(filename.Table, t.Num)), filter, value.Trailer, value.Bytes, ok, r.rangeDels)
+			add(fmt.Sprintf("L%d %s", level, filename.Base(filename.Table, t.Num)), filter, value.Trailer, value.Bytes, ok, r.rangeDels())
 			value.Release()
 		}
 	}

@@ -169,7 +169,7 @@ func (c *rangeDelCursor) load(it *Iterator, key []byte) (shared []*manifest.Tabl
 		return nil, err
 	}
 	defer t.release()
-	c.use(t.rangeDels, t.hidingSeq, it.readSeq)
+	c.use(t.rangeDels(), t.hidingSeq, it.readSeq)
 	return nil, nil
 }
 
@@ -180,7 +180,7 @@ func (it *Iterator) coverSharedKey(key []byte, ts []*manifest.Table) (newest uin
 		if err != nil {
 			return 0, false, err
 		}
-		if seq, ok := t.rangeDels.Cover(key, it.readSeq); ok {
+		if seq, ok := t.rangeDels().Cover(key, it.readSeq); ok {
 			newest, covered = max(newest, seq), true
 		}
 		t.release()

@@ -91,8 +91,8 @@ func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue)
 	defer value.Release()
 	var tombstoneSeq uint64
 	var covered bool
-	if r.rangeDels != nil {
-		tombstoneSeq, covered = r.rangeDels.Cover(l.key, readSeq)
+	if r.rangeDels() != nil {
+		tombstoneSeq, covered = r.rangeDels().Cover(l.key, readSeq)
 	}
 	switch {
 	case covered && (!ok || tombstoneSeq > value.Trailer.Seq()):

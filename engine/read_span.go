@@ -136,7 +136,7 @@ func (s *readSpan) writtenInTable(t *manifest.Table, after, upTo uint64) ([]byte
 		return nil, err
 	}
 	defer r.release()
-	if key := s.deletedIn(r.rangeDels, after, upTo); key != nil {
+	if key := s.deletedIn(r.rangeDels(), after, upTo); key != nil {
 		return key, nil
 	}
 	if !s.point {

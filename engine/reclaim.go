@@ -262,5 +262,5 @@ func (ts *tableCache) rangeDels(t *manifest.Table) (*rangedel.Set, error) {
 		return nil, err
 	}
 	defer r.release()
-	return r.rangeDels, nil
+	return r.rangeDels(), nil
 }

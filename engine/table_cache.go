@@ -61,8 +61,8 @@ type tableCache struct {
 // table is a reference-counted sstable reader.
 type table struct {
 	*sstable.Reader
-	rangeDels      *rangedel.Set // truncated to the table's bounds; stays valid after release
-	hidingSeq      uint64        // see compaction.HidingSeq
+	indexRangeDels func() *rangedel.Set // nil if the table has none
+	hidingSeq      uint64               // see compaction.HidingSeq
 	tombstoneBytes int64
 	release        func() // drops one reference
 
@@ -70,6 +70,15 @@ type table struct {
 	used    atomic.Bool  // acquired since the clock last passed it
 	slot    *slot[table]
 	element *list.Element // position in tableCache.clock
+}
+
+// rangeDels returns the range tombstones, truncated to the table's bounds. The result stays valid
+// after release. The first call builds it, because a compaction has its own index.
+func (t *table) rangeDels() *rangedel.Set {
+	if t.indexRangeDels == nil {
+		return nil
+	}
+	return t.indexRangeDels()
 }
 
 // slot holds the reader of one file, if it is open.
@@ -243,9 +252,12 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	}
 	out := &table{Reader: r}
 	if p.NumRangeDeletions > 0 {
-		out.rangeDels = rangedel.NewSet(t.Order, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest))
+		tombstones := r.RangeDels()
+		out.indexRangeDels = sync.OnceValue(func() *rangedel.Set {
+			return rangedel.NewSet(t.Order, tombstones.TruncateToBounds(t.Order, t.Smallest, t.Largest))
+		})
 		out.hidingSeq = compaction.HidingSeq(p)
-		out.tombstoneBytes = out.rangeDels.Bytes() * 3 / 2 // allows for the reader's list
+		out.tombstoneBytes = tombstones.SetBytes() * 3 / 2 // allows for the reader's list
 	}
 	return out, nil
 }

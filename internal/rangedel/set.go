@@ -143,6 +143,15 @@ func (s *Set) Bytes() int64 {
 	return s.bytes + int64(cap(s.nodes))*int64(unsafe.Sizeof(node{}))
 }
 
+// SetBytes estimates Set.Bytes for NewSet(l), assuming that the tombstones are disjoint.
+func (l List) SetBytes() int64 {
+	n := int64(len(l)) * int64(unsafe.Sizeof(node{})+unsafe.Sizeof(fragment{}))
+	for _, t := range l {
+		n += int64(len(t.Start) + len(t.End))
+	}
+	return n
+}
+
 // MaxSeq returns the sequence number of the newest tombstone. The set must not be empty.
 func (s *Set) MaxSeq() uint64 { return s.nodes[len(s.nodes)-1].Seq }
 
