@@ -146,22 +146,20 @@ func (h *Handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error {
 	state := h.Recovery.State()
 	if !state.HasRecords() && !allowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild) {
-		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads %s: %w", h.Name, h.rebuildEnd(), core.ErrRefused)
+		return h.explainWait(fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads yet: %w", h.Name, core.ErrRefused))
 	}
 	if q == core.AcceptorRequired && !state.HasRegisters() {
-		return replica.ErrRegisterRebuilding
+		return h.explainWait(replica.ErrRegisterRebuilding)
 	}
 	return nil
 }
 
-// rebuildEnd describes how long the rebuild will last, for errors.
-func (h *Handler) rebuildEnd() string {
-	if h.AwaitedOwners != nil {
-		if names := h.AwaitedOwners(); names != "" {
-			return "while it is waiting for " + names
-		}
+// explainWait names the nodes that the rebuild is waiting for in a refusal, if there are any.
+func (h *Handler) explainWait(refusal error) error {
+	if h.AwaitedOwners == nil || h.AwaitedOwners() == "" {
+		return refusal
 	}
-	return "yet"
+	return fmt.Errorf("waiting for %s: %w", h.AwaitedOwners(), refusal)
 }
 
 // RangeHashes implements transport.Handler.
@@ -211,7 +209,7 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	_ = h.Clock.Observe(q.Ballot.Time)
 	state := h.Recovery.State()
 	if !state.CanAccept() || (q.Kind != register.Accept && !state.CanVote()) {
-		return nil, false, replica.ErrRegisterRebuilding
+		return nil, false, h.explainWait(replica.ErrRegisterRebuilding)
 	}
 	if q.Kind == register.Accept {
 		// A read may have to propose the current value again.
