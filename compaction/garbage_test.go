@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/sstable"
 )
 
 func (tr *tree) surveyEnv(budget int) *SurveyEnv {
@@ -148,4 +149,18 @@ func FuzzBlobSamples(f *testing.F) {
 			require.GreaterOrEqual(t, s.weight, int64(0))
 		}
 	})
+}
+
+// A table with many range tombstones may not stay in the table cache, and Close waits for a survey.
+func TestSurveyOpensNewerTableOnce(t *testing.T) {
+	tr := newTree(t, Options{})
+	tr.fill(1000, func(i int, value func(int) []byte) { tr.put(numbered(i), value(100)) })
+	tr.fill(1000, func(i int, _ func(int) []byte) { tr.deleteRange(numbered(i)+"a", numbered(i)+"b") })
+	env, opens := tr.surveyEnv(math.MaxInt), 0
+	env.OpenTable = func(table *manifest.Table) (*sstable.Reader, func(), error) {
+		opens++
+		return tr.openTable(table)
+	}
+	require.NoError(t, tr.survey.Update(t.Context(), env))
+	require.LessOrEqual(t, opens, 6)
 }

@@ -151,11 +151,14 @@ func (st *surveyedTable) update(env *SurveyEnv, level, i int, total int64) error
 	if t.Stats.Hidden+t.Stats.RangeDeletes > 0 || (level == bottom && !t.Stats.Compacted) {
 		newer = append(newer, t)
 	}
-	for i := range st.samples {
-		s := &st.samples[i]
-		if err := env.check(s, memtables, newer); err != nil {
+	for _, other := range newer {
+		if err := env.checkTable(st.samples, other); err != nil {
 			return err
 		}
+	}
+	for i := range st.samples {
+		s := &st.samples[i]
+		env.checkMemtables(s, memtables)
 		s.replaced = s.replaced && s.hiddenBy > t.LargestSeq // otherwise a compaction has already passed it
 	}
 	return nil
@@ -201,20 +204,19 @@ func (env *SurveyEnv) sampleTable(t *manifest.Table, n int) ([]sample, error) {
 	return slices.Concat(samples, blobs.result(int64(t.Size)/int64(n))), err
 }
 
-// check looks for an entry that hides s. That entry must not be newer than the oldest snapshot that
-// sees s, so a sample that is hidden stays hidden.
-func (env *SurveyEnv) check(s *sample, memtables []*memtable.Memtable, newer []*manifest.Table) error {
+// unchecked reports whether an entry that has not been checked yet may hide s. That entry must not
+// be newer than limit, the oldest snapshot that sees s, so a sample that is hidden stays hidden.
+func (env *SurveyEnv) unchecked(s *sample) (limit uint64, ok bool) {
 	s.checked = max(s.checked, s.key.Seq())
-	limit := min(env.VisibleSeq, stripeEnd(env.Snapshots, stripeOf(env.Snapshots, s.key.Seq())))
-	if s.hiddenBy > 0 || limit <= s.checked {
-		return nil
-	}
-	for _, t := range newer {
-		if t.LargestSeq > s.checked && t.SmallestSeq <= limit && t.Contains(s.key.User) {
-			if err := env.checkTable(s, t, limit); err != nil || s.hiddenBy > 0 {
-				return err
-			}
-		}
+	limit = min(env.VisibleSeq, stripeEnd(env.Snapshots, stripeOf(env.Snapshots, s.key.Seq())))
+	return limit, s.hiddenBy == 0 && limit > s.checked
+}
+
+// checkMemtables looks for an entry that hides s, after checkTable has searched the tables.
+func (env *SurveyEnv) checkMemtables(s *sample, memtables []*memtable.Memtable) {
+	limit, ok := env.unchecked(s)
+	if !ok {
+		return
 	}
 	for _, m := range memtables {
 		env.Budget--
@@ -225,28 +227,49 @@ func (env *SurveyEnv) check(s *sample, memtables []*memtable.Memtable, newer []*
 	}
 	s.unflushed = s.hiddenBy > 0
 	s.checked = limit
-	return nil
 }
 
-func (env *SurveyEnv) checkTable(s *sample, t *manifest.Table, limit uint64) error {
-	env.Budget--
-	if t.Stats.RangeDeletes > 0 {
-		tombstones, err := env.RangeDels(t)
-		s.findRangeDel(tombstones, limit)
-		if err != nil || s.hiddenBy > 0 {
+// checkTable looks in t for the entries that hide samples. It opens t only once, because a table
+// with many range tombstones is slow to open, and may not stay in the table cache.
+func (env *SurveyEnv) checkTable(samples []sample, t *manifest.Table) error {
+	var r *sstable.Reader
+	var tombstones *rangedel.Set
+	for i := range samples {
+		s := &samples[i]
+		limit, ok := env.unchecked(s)
+		if !ok || t.LargestSeq <= s.checked || t.SmallestSeq > limit || !t.Contains(s.key.User) {
+			continue
+		}
+		if r == nil {
+			opened, release, err := env.OpenTable(t)
+			if err != nil {
+				return err
+			}
+			defer release()
+			r = opened
+			if tombstones, err = env.RangeDels(t); err != nil {
+				return err
+			}
+		}
+		if err := env.lookUp(s, t.Order, r, tombstones, limit); err != nil {
 			return err
 		}
 	}
-	r, release, err := env.OpenTable(t)
-	if err != nil {
-		return err
+	return nil
+}
+
+// lookUp records an entry of one table, up to sequence number limit, that hides s.
+func (env *SurveyEnv) lookUp(s *sample, order *ikey.Order, r *sstable.Reader, tombstones *rangedel.Set, limit uint64) error {
+	env.Budget--
+	s.findRangeDel(tombstones, limit)
+	if s.hiddenBy > 0 {
+		return nil
 	}
-	defer release()
 	if may, err := r.MayContain(s.key.User); !may || err != nil {
 		return err
 	}
 	env.Budget -= readCost
-	return s.findNewer(t.Order, r.NewIterator(sampleIterOptions), limit, maxOperandSteps)
+	return s.findNewer(order, r.NewIterator(sampleIterOptions), limit, maxOperandSteps)
 }
 
 // findRangeDel records a range tombstone up to sequence number limit that hides s, if there is one.
