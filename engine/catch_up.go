@@ -17,7 +17,8 @@ import (
 // performs the due compactions itself:
 //
 //  1. It surveys a few random tables, and more of them for as long as that finds garbage.
-//  2. It picks plans as the scheduler does, and replaces a large one with its first step.
+//  2. It picks plans as the scheduler does, and replaces a large one with its first step. If the
+//     disk has no room for that, it takes a plan from the survey instead, usually a purge.
 //  3. It stops when nothing is due, a step fails, or the run has spent its budget.
 //
 // If a program exits without Close, the next Open catches up instead, once L0 is crowded. Every
@@ -117,6 +118,10 @@ func (c *catchUp) runDueSteps(seed uint64) (progress bool) {
 	db.mu.Unlock()
 	for ; len(queue) > 0 && c.left() > 0; queue = queue[1:] {
 		f := queue[0]
+		if db.disk.room() < c.left() { // the step may need the space of earlier inputs
+			db.waitForRemovals(context.Background())
+			db.disk.measure(0, false)
+		}
 		cost, ok := c.runStep(f, func(v *manifest.Version) *compaction.Plan { return c.pickStep(f, v) })
 		c.spent += cost
 		if ok {
@@ -130,16 +135,30 @@ func (c *catchUp) runDueSteps(seed uint64) (progress bool) {
 // pickStep returns the next plan for f that the budget allows, or nil. The caller must hold db.mu.
 func (c *catchUp) pickStep(f *Family, v *manifest.Version) *compaction.Plan {
 	db := c.db
-	plan := f.pickCompaction(&pickState{mayPostpone: true}, v, f.reservations)
-	fits := func(p *compaction.Plan) bool { return p.SpaceNeeded(v, db.nowMillis()) <= c.left() }
+	step := c.limitPlan(f, v, f.pickCompaction(&pickState{mayPostpone: true}, v, f.reservations))
+	if step == nil {
+		return nil
+	}
+	if _, fits := db.disk.fits(f.spaceNeeded(v, step)); fits {
+		return step
+	}
+	return c.limitPlan(f, v, f.garbage.Load().Pick(v, f.reservations.Avoiding(db.damage.set())))
+}
+
+// limitPlan returns plan, or its first step if plan exceeds the budget or the room on the disk. It
+// returns nil if plan is nil or the budget allows neither.
+func (c *catchUp) limitPlan(f *Family, v *manifest.Version, plan *compaction.Plan) *compaction.Plan {
+	db := c.db
+	limit := min(c.left(), db.disk.room())
 	switch {
-	case plan == nil || fits(plan):
+	case plan == nil || plan.SpaceNeeded(v, db.nowMillis()) <= limit:
 		return plan
 	case c.left() < c.unit():
 		return nil
 	}
 	// A table can be larger than the whole budget, and must not block all later runs.
-	if step := compaction.FirstStep(v, plan, db.damage.set(), c.left(), f.compactionOptions()); fits(step) || c.spent < c.unit() {
+	step := compaction.FirstStep(v, plan, db.damage.set(), limit, f.compactionOptions())
+	if step.SpaceNeeded(v, db.nowMillis()) <= c.left() || c.spent < c.unit() {
 		return step
 	}
 	return nil

@@ -85,3 +85,27 @@ func TestOpenCatchesUpWithoutClose(t *testing.T) {
 		}
 	})
 }
+
+// No merge fits on the disk, and no write waits for a purge.
+func TestCloseCatchesUpOnFullDisk(t *testing.T) {
+	const capacity = 20 << 20
+	for name, valueBytes := range map[string]int{"tables": 1000, "blobs": 5000} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				v := newVolume(t, valueBytes, engine.Options{})
+				v.mem.SetCapacity(capacity)
+				v.fill(capacity)
+				for run := range 24 {
+					if run < 12 { // leaves a quarter of the keys
+						v.deleteEvery(16-run, 100)
+					}
+					require.NoError(t, v.db.Close())
+					v.db = open(t, "db", &v.opts)
+				}
+				space := v.db.Metrics().Space
+				require.Less(t, space.Tables+space.Blobs, int64(capacity/2))
+				v.check()
+			})
+		})
+	}
+}
