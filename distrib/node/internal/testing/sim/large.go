@@ -122,7 +122,7 @@ func RunLarge(o LargeOptions) *LargeResult {
 }
 
 func newLargeRun(o LargeOptions) *largeRun {
-	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x1a46e)), hash: xxh3.New()}
+	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x1a46e)), hash: xxh3.New(), coverage: Coverage{}}
 	w.scenario = scenario{sync: core.SyncNow, maxDelay: 2 * time.Millisecond, maxSyncTime: 2 * time.Millisecond, maxWatchLag: 500 * time.Millisecond}
 	w.healing = true // disables the faults of the small scenarios, and holds back reaping
 	l := &largeRun{LargeOptions: o, w: w, messages: map[string]int{}}

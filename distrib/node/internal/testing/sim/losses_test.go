@@ -37,7 +37,7 @@ func newScript(t *testing.T, sync core.Sync) *script { return newScriptWithCost(
 
 func newScriptWithCost(t *testing.T, sync core.Sync, requestCost time.Duration) *script {
 	key := []byte("key")
-	w := &world{rng: rand.New(rand.NewPCG(1, 1)), hash: xxh3.New()}
+	w := &world{rng: rand.New(rand.NewPCG(1, 1)), hash: xxh3.New(), coverage: Coverage{}}
 	w.history = history{keys: map[string]*keyHistory{}, pages: map[string][]byte{}}
 	w.scenario = scenario{
 		keys: [][]byte{key}, tokens: []ring.Token{ring.TokenOf(key)}, modes: map[string]keyMode{string(key): eventual},

@@ -62,6 +62,7 @@ type Result struct {
 	Events     uint64
 	Duration   time.Duration // virtual time
 	Stats      Stats
+	Coverage   Coverage
 	Violations []string
 	Pages      map[string][]byte // porcupine's HTML visualization of each non-linearizable key
 }
@@ -159,9 +160,9 @@ func Run(o Options) *Result {
 			w.recoverFromDisaster()
 		}
 	}
-	r := &Result{Duration: w.now, Violations: w.history.violations, Pages: w.history.pages}
+	r := &Result{Duration: w.now, Violations: w.history.violations, Pages: w.history.pages, Coverage: w.coverage}
 	w.killAll()
-	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.count, w.stats
+	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.scheduled, w.stats
 	return r
 }
 
@@ -201,7 +202,7 @@ var collidingKeys = storetest.CollidingKeys("")
 func hasManyNodes(seed uint64) bool { return seed%8 == 4 || seed%32 == 8 }
 
 func newWorld(o Options) *world {
-	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log}
+	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log, coverage: Coverage{}}
 	w.history = history{keys: map[string]*keyHistory{}, pages: map[string][]byte{}}
 	r := w.rng
 	pick := func(list ...int) int { return list[r.IntN(len(list))] }

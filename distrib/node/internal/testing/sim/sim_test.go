@@ -64,6 +64,10 @@ func TestSeeds(t *testing.T) {
 		many.requireNoFailure(t)
 		t.Logf("%d seeds done, next seed %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
 	}
+	t.Logf("occurrences of rare situations:\n%v", many.coverage)
+	if *manySeeds >= 2000 {
+		require.Empty(t, many.coverage.Missed(), "no seed has reached these situations")
+	}
 	require.NotZero(t, many.sum.Acked)
 	require.NotZero(t, many.sum.LinearDone)
 	require.NotZero(t, many.sum.Uncommitted)
@@ -93,12 +97,13 @@ func TestSeeds(t *testing.T) {
 type tally struct {
 	only func(seed uint64) bool // if not nil, selects the seeds to run
 
-	mu      sync.Mutex // guards the fields below
-	events  uint64
-	traces  uint64 // sum of the trace hashes, which does not depend on their order
-	sum     Stats
-	seed    uint64  // lowest failing seed
-	failure *Result // result of that seed
+	mu       sync.Mutex // guards the fields below
+	events   uint64
+	traces   uint64 // sum of the trace hashes, which does not depend on their order
+	sum      Stats
+	coverage Coverage
+	seed     uint64  // lowest failing seed
+	failure  *Result // result of that seed
 }
 
 // run runs the seeds in [first, next) in parallel, and stops after a failure.
@@ -112,7 +117,7 @@ func (a *tally) run(first, next uint64) {
 		g.Go(func() error {
 			defer func() {
 				if cause := recover(); cause != nil {
-					panic(fmt.Sprintf("seed %d: %v", seed, cause))
+					panic(failureReport(seed, fmt.Sprint(cause)))
 				}
 			}()
 			a.add(seed, Run(Options{Seed: seed}))
@@ -125,9 +130,12 @@ func (a *tally) run(first, next uint64) {
 func (a *tally) requireNoFailure(t *testing.T) {
 	if r := a.failure; r != nil {
 		writePages(t, r)
-		t.Fatalf("seed %d: %s\nto reproduce: go test ./distrib/node/internal/testing/sim -run 'TestSeed$' -seed %d -v -artifacts",
-			a.seed, strings.Join(r.Violations, "\n"), a.seed)
+		t.Fatal(failureReport(a.seed, strings.Join(r.Violations, "\n")))
 	}
+}
+
+func failureReport(seed uint64, cause string) string {
+	return fmt.Sprintf("seed %d: %s\nto reproduce: go test ./distrib/node/internal/testing/sim -run 'TestSeed$' -seed %[1]d -v -artifacts", seed, cause)
 }
 
 func (a *tally) passing() bool {
@@ -142,6 +150,10 @@ func (a *tally) add(seed uint64, r *Result) {
 	if len(r.Violations) > 0 && (a.failure == nil || seed < a.seed) {
 		a.seed, a.failure = seed, r
 	}
+	if a.coverage == nil {
+		a.coverage = Coverage{}
+	}
+	a.coverage.Add(r.Coverage)
 	a.events += r.Events
 	a.traces += r.Trace
 	sum := &a.sum

@@ -23,7 +23,7 @@ type world struct {
 	now        time.Duration // virtual time since startTime
 	clockJumps time.Duration // sum of the cluster-wide clock jumps, including one in progress
 	events     events
-	count      uint64 // events scheduled so far
+	scheduled  uint64 // events scheduled so far
 	hash       *xxh3.Hasher
 	log        io.Writer
 	meta       metadata
@@ -40,6 +40,7 @@ type world struct {
 	onCompare  func(from *node, tokens ring.Span) // if set, observes the requests for hashes
 	reapsAgain bool                               // reaping rounds may start although the cluster is healing
 	stats      Stats
+	coverage   Coverage
 	// unobserved means that the history does not follow the nodes, because it has no clients.
 	unobserved  bool
 	backup      *backupRun // nil until one has finished
@@ -103,8 +104,8 @@ func (e *events) siftUp(hole int, x event) {
 func (w *world) after(d time.Duration, f func()) { w.schedule(d, nil, f) }
 
 func (w *world) schedule(d time.Duration, p *process, f func()) {
-	w.count++
-	w.events.push(event{w.now + max(d, 0), w.count, p, f})
+	w.scheduled++
+	w.events.push(event{w.now + max(d, 0), w.scheduled, p, f})
 }
 
 // run executes the events scheduled up to the given time, and advances the clock to that time.
