@@ -147,6 +147,10 @@ mutants: ## enable known bugs one at a time and check that the tests catch each
 	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/mutants
 	$(TEST) -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
 
+.PHONY: refind
+refind: ## restore old bugs one at a time and search for each with the random tests; BUGS="overlap 6a3db92b" selects some
+	@.ci/refind $(BUGS)
+
 .PHONY: race
 race: ## run the concurrent packages under the race detector
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "skipped: the race detector needs cgo and a C compiler"; \

@@ -6,6 +6,9 @@
 //	mutants.Enable(mutants.CountEmptyFallback)            // in a test with the tag
 //
 // The enabled mutant is global state. Enable must not run concurrently with the code under test.
+//
+// The patches in testdata restore bugs that Cambium once had. "make refind" applies each to a copy
+// of the code, and searches for the bug with the random tests.
 package mutants
 
 // Mutant identifies a bug that has occurred or plausibly could.

@@ -1,0 +1,27 @@
+package mutants_test
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+// TestPatchesApply checks that make refind can still restore each old bug.
+func TestPatchesApply(t *testing.T) {
+	git, err := exec.LookPath("git")
+	if err != nil {
+		testenv.Missing(t, "git")
+	}
+	patches, err := filepath.Glob("testdata/*/*.patch")
+	require.NoError(t, err)
+	for _, patch := range patches {
+		t.Run(filepath.Base(patch), func(t *testing.T) {
+			out, err := exec.Command(git, "-C", "../..", "apply", "--check", filepath.Join("internal/mutants", patch)).CombinedOutput()
+			require.NoError(t, err, "%sRestore the bug in the current code, and replace the diff with the output of git diff -U2.", out)
+		})
+	}
+}
