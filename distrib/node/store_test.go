@@ -1,7 +1,11 @@
 package node
 
 import (
+	"bytes"
+	"errors"
+	"math"
 	"math/rand/v2"
+	"path"
 	"testing"
 	"time"
 
@@ -10,23 +14,67 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 func TestEngineStore(t *testing.T) {
-	open := func(t *testing.T, fs vfs.FS) core.Store {
-		t.Helper()
-		opts := (&Config{Memory: engine.MinMemoryBudget}).engineOptions()
-		opts.FS = fs
-		s, err := openEngineStore(t.Context(), "db", opts, func() {})
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, s.Close()) })
-		return s
-	}
-	storetest.Run(t, func(t *testing.T) (core.Store, func() core.Store) {
-		mem := vfs.NewMem()
-		return open(t, mem), func() core.Store { return open(t, mem.Crash(rand.New(rand.NewPCG(1, 1)))) }
+	rng := rand.New(rand.NewPCG(1, 1))
+	storetest.Run(t, func(t *testing.T) (core.Store, storetest.Faults) {
+		var mem *vfs.Mem
+		var s store
+		open := func(disk *vfs.Mem) core.Store {
+			if s != nil {
+				_ = s.Close() // its disk may be full
+			}
+			mem = disk
+			mem.SetCapacity(-1)
+			opts := (&Config{Memory: engine.MinMemoryBudget}).engineOptions()
+			opts.FS = mem
+			opened, err := openEngineStore(t.Context(), "db", opts, func() { t.Error("a crash has corrupted the store") })
+			require.NoError(t, err)
+			s = opened
+			return s
+		}
+		t.Cleanup(func() { _ = s.Close() }) // likewise
+		return open(vfs.NewMem()), storetest.Faults{
+			Crash: func() core.Store { return open(mem.Crash(rng)) },
+			DropTail: func(tag []byte) (core.Store, bool) {
+				open(tearWAL(t, mem.CrashLoseUnsynced(), tag))
+				return s, mem.Remove(filename.Path("db", filename.DroppedTail, 0)) == nil
+			},
+			SetFull: func(full bool) {
+				if full {
+					mem.SetCapacity(0)
+					return
+				}
+				mem.SetCapacity(-1) // the engine replaces a failed WAL in the background
+				require.Eventually(t, func() bool { return s.Apply(nil, core.SyncNow) == nil }, time.Minute, time.Millisecond)
+			},
+		}
 	})
+}
+
+// tearWAL damages the record that has tag, and zeroes the rest of its segment. The disk then looks
+// as if that record had been the last one before the crash.
+func tearWAL(t *testing.T, disk *vfs.Mem, tag []byte) *vfs.Mem {
+	disk.SetCapacity(-1)
+	names, err := disk.List("db")
+	require.NoError(t, err)
+	for _, name := range names {
+		if path.Ext(name) != ".log" {
+			continue
+		}
+		log, err := vfs.ReadFile(disk, path.Join("db", name), math.MaxInt32)
+		require.NoError(t, err)
+		if at := bytes.Index(log, tag); at >= 0 {
+			f, err := disk.OpenReadWrite(path.Join("db", name), vfs.Buffered)
+			require.NoError(t, err)
+			_, err = f.WriteAt(make([]byte, len(log)-at), int64(at))
+			require.NoError(t, errors.Join(err, f.Sync(), f.Close()))
+		}
+	}
+	return disk
 }
 
 // TestLargeBatchesWait checks that only large batches wait for others, and that the wait ends.

@@ -3,6 +3,7 @@ package storetest
 import (
 	"bytes"
 	"context"
+	"errors"
 	"iter"
 	"maps"
 	"slices"
@@ -11,7 +12,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
-// Mem is an in-memory core.Store that can simulate a crash. It is safe for concurrent use.
+// ErrFull is the error of a put to a Mem that is full.
+var ErrFull = errors.New("no space left on device")
+
+// Mem is an in-memory core.Store that crashes as the engine does. It is safe for concurrent use.
 type Mem struct {
 	// OnChange, if set, is called for each operation of Apply, with the store locked. A missing
 	// entry is nil. The callee must not modify its arguments, and may retain old and value. Crash
@@ -19,6 +23,8 @@ type Mem struct {
 	OnChange func(key, old, value []byte)
 	// DroppedTail is set by DropLastSync. Crash passes it on to the new store.
 	DroppedTail bool
+	// Full makes every Apply or Backfill with a put fail. Crash passes it on to the new store.
+	Full bool
 
 	backfillMu sync.Mutex // serializes Backfill
 
@@ -28,10 +34,14 @@ type Mem struct {
 	durable  map[string][]byte
 	unsynced []map[string][]byte // changes not yet in durable, oldest first; a nil value is a delete
 	undoSync map[string][]byte   // the change that reverts the last sync that wrote anything
-	// written and deleted hold the keys and ranges that have changed during a Backfill. At other
-	// times, written is nil.
-	written map[string]bool
-	deleted [][2]string
+	syncs    int                 // the number of those syncs
+	hiding   []hidingWrite       // the writes during a Backfill; nil at other times
+}
+
+// hidingWrite is a write that hides the entries of a backfill in [lower, upper).
+type hidingWrite struct {
+	lower, upper string // an empty upper means no upper bound
+	sync         int    // the value of Mem.syncs once the write is durable
 }
 
 // NewMem returns an empty store.
@@ -52,8 +62,15 @@ func (m *Mem) Get(key []byte) ([]byte, error) {
 func (m *Mem) Apply(ops []core.Op, sync core.Sync) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.applyOps(ops, sync)
+	if m.refuses(ops) {
+		return ErrFull
+	}
+	m.apply(m.changeOf(ops), sync)
 	return nil
+}
+
+func (m *Mem) refuses(ops []core.Op) bool {
+	return m.Full && slices.ContainsFunc(ops, func(op core.Op) bool { return !op.Delete })
 }
 
 // Backfill implements core.Store.
@@ -61,32 +78,51 @@ func (m *Mem) Backfill(_ context.Context, prepare func() ([]core.Op, error)) err
 	m.backfillMu.Lock()
 	defer m.backfillMu.Unlock()
 	m.mu.Lock()
-	m.written = map[string]bool{}
+	m.hiding = []hidingWrite{}
+	existing := maps.Clone(m.entries)
 	m.mu.Unlock()
 	ops, err := prepare()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err == nil {
-		m.sync()
-		m.applyOps(slices.DeleteFunc(slices.Clone(ops), m.hidesBackfill), core.SyncNow)
+	hiding := m.hiding
+	m.hiding = nil
+	switch {
+	case err != nil:
+		return err
+	case m.refuses(ops):
+		return ErrFull
 	}
-	m.written = nil
-	m.deleted = nil
-	return err
+	m.sync()
+	var visible []core.Op
+	for _, op := range ops {
+		key := string(op.Key)
+		first := slices.IndexFunc(hiding, func(w hidingWrite) bool { return w.lower <= key && (w.upper == "" || key < w.upper) })
+		switch _, inTail := m.undoSync[key]; {
+		case existing[key] != nil:
+		case first < 0 && inTail: // the engine flushes the key's tombstone, and with it the tail
+			m.undoSync = nil
+			fallthrough
+		case first < 0:
+			visible = append(visible, op)
+		case hiding[first].sync == m.syncs && m.undoSync != nil: // a dropped tail uncovers the entry
+			m.undoSync[key] = append([]byte{}, op.Value...)
+		}
+	}
+	// The entries bypass the WAL, so they are not part of any sync.
+	change := m.changeOf(visible)
+	m.show(change)
+	applyChange(m.durable, change)
+	return nil
 }
 
-func (m *Mem) hidesBackfill(op core.Op) bool {
-	key := string(op.Key)
-	covers := func(r [2]string) bool { return r[0] <= key && (r[1] == "" || key < r[1]) }
-	return m.entries[key] != nil || m.written[key] || slices.ContainsFunc(m.deleted, covers)
-}
-
-func (m *Mem) applyOps(ops []core.Op, sync core.Sync) {
+// changeOf returns the change that ops make, or nil if there are none. It calls OnChange.
+func (m *Mem) changeOf(ops []core.Op) map[string][]byte {
+	if len(ops) == 0 {
+		return nil
+	}
 	change := map[string][]byte{}
 	for _, op := range ops {
-		if m.written != nil {
-			m.written[string(op.Key)] = true
-		}
+		m.noteWrite(string(op.Key), string(op.Key)+"\x00")
 		change[string(op.Key)] = nil
 		if !op.Delete {
 			change[string(op.Key)] = append([]byte{}, op.Value...)
@@ -95,16 +131,20 @@ func (m *Mem) applyOps(ops []core.Op, sync core.Sync) {
 			m.OnChange(op.Key, m.entries[string(op.Key)], change[string(op.Key)])
 		}
 	}
-	m.apply(change, sync)
+	return change
+}
+
+func (m *Mem) noteWrite(lower, upper string) {
+	if m.hiding != nil {
+		m.hiding = append(m.hiding, hidingWrite{lower, upper, m.syncs + 1})
+	}
 }
 
 // DeleteRange implements core.Store.
 func (m *Mem) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.written != nil {
-		m.deleted = append(m.deleted, [2]string{string(lower), string(upper)})
-	}
+	m.noteWrite(string(lower), string(upper))
 	change := map[string][]byte{}
 	for _, k := range m.within(lower, upper) {
 		change[k] = nil
@@ -114,6 +154,15 @@ func (m *Mem) DeleteRange(lower, upper []byte, sync core.Sync) error {
 }
 
 func (m *Mem) apply(change map[string][]byte, sync core.Sync) {
+	m.show(change)
+	m.unsynced = append(m.unsynced, change)
+	if sync == core.SyncNow {
+		m.sync()
+	}
+}
+
+// show makes a change visible to reads.
+func (m *Mem) show(change map[string][]byte) {
 	for k, v := range change {
 		i, there := slices.BinarySearch(m.keys, k)
 		switch {
@@ -124,10 +173,6 @@ func (m *Mem) apply(change map[string][]byte, sync core.Sync) {
 		}
 	}
 	applyChange(m.entries, change)
-	m.unsynced = append(m.unsynced, change)
-	if sync == core.SyncNow {
-		m.sync()
-	}
 }
 
 func applyChange(entries, change map[string][]byte) {
@@ -148,8 +193,9 @@ func (m *Mem) sync() {
 			undo[k] = m.durable[k]
 		}
 	}
-	if len(undo) > 0 {
+	if slices.ContainsFunc(m.unsynced, func(c map[string][]byte) bool { return c != nil }) {
 		m.undoSync = undo
+		m.syncs++
 	}
 	for _, c := range m.unsynced {
 		applyChange(m.durable, c)
@@ -157,12 +203,20 @@ func (m *Mem) sync() {
 	m.unsynced = nil
 }
 
+// Flush makes all changes durable outside the WAL, so that DropLastSync cannot lose them.
+func (m *Mem) Flush() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.sync()
+	m.undoSync = nil
+}
+
 // Crash returns a new store with the contents that would survive a crash: the durable data, plus
 // the first keep unsynced changes. It does not modify m.
 func (m *Mem) Crash(keep int) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left := &Mem{OnChange: m.OnChange, DroppedTail: m.DroppedTail, durable: maps.Clone(m.durable)}
+	left := &Mem{OnChange: m.OnChange, DroppedTail: m.DroppedTail, Full: m.Full, durable: maps.Clone(m.durable)}
 	for _, c := range m.unsynced[:min(keep, len(m.unsynced))] {
 		applyChange(left.durable, c)
 	}
@@ -171,7 +225,8 @@ func (m *Mem) Crash(keep int) *Mem {
 	return left
 }
 
-// DropLastSync is like Crash(0), but also loses the changes that the last sync made durable.
+// DropLastSync is like Crash(0), but also loses the changes that the last sync made durable. It
+// keeps the entries of a backfill, even if that has made the sync.
 func (m *Mem) DropLastSync() *Mem {
 	left := m.Crash(0)
 	m.mu.Lock()

@@ -9,10 +9,20 @@ import (
 )
 
 func TestMem(t *testing.T) {
-	for _, keep := range []int{0, 7, 1000} {
-		Run(t, func(*testing.T) (core.Store, func() core.Store) {
+	for _, keep := range []int{0, 1, 1000} {
+		Run(t, func(*testing.T) (core.Store, Faults) {
 			m := NewMem()
-			return m, func() core.Store { return m.Crash(keep) }
+			return m, Faults{
+				Crash: func() core.Store {
+					m = m.Crash(keep)
+					return m
+				},
+				DropTail: func([]byte) (core.Store, bool) {
+					m = m.DropLastSync()
+					return m, m.DroppedTail
+				},
+				SetFull: func(full bool) { m.Full = full },
+			}
 		})
 	}
 }

@@ -2,7 +2,7 @@
 // in-memory store that can simulate crashes.
 //
 //	func TestStore(t *testing.T) {
-//		storetest.Run(t, func(t *testing.T) (core.Store, func() core.Store) { ... })
+//		storetest.Run(t, func(t *testing.T) (core.Store, storetest.Faults) { ... })
 //	}
 package storetest
 
@@ -10,7 +10,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -22,9 +21,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
-// Open creates an empty store for one test. The crash function simulates a power failure and
-// returns the reopened store. The suite does not use s after calling crash.
-type Open func(t *testing.T) (s core.Store, crash func() core.Store)
+// Open creates an empty store for one test.
+type Open func(t *testing.T) (core.Store, Faults)
+
+// Faults injects faults into the latest store of a test. After a crash, the suite uses only the
+// reopened store.
+type Faults struct {
+	// Crash simulates a power failure, and returns the reopened store.
+	Crash func() core.Store
+	// DropTail is like Crash, but also destroys the last sync that has written anything. The first
+	// write of that sync has the bytes of tag. reported is true if the store has noticed a loss.
+	DropTail func(tag []byte) (s core.Store, reported bool)
+	// SetFull takes all free space from the disk, or gives it back.
+	SetFull func(full bool)
+}
 
 // Run runs the conformance suite against the stores that open creates.
 func Run(t *testing.T, open Open) {
@@ -36,9 +46,8 @@ func Run(t *testing.T, open Open) {
 	t.Run("ScanIsSnapshot", func(t *testing.T) { scanIsSnapshot(t, open) })
 	t.Run("DeleteRange", func(t *testing.T) { deleteRange(t, open) })
 	t.Run("Backfill", func(t *testing.T) { backfill(t, open) })
-	t.Run("Model", func(t *testing.T) { model(t, open) })
+	t.Run("Model", func(t *testing.T) { randomHistories(t, open) })
 	t.Run("ConcurrentAtomicity", func(t *testing.T) { concurrentAtomicity(t, open) })
-	t.Run("CrashKeepsPrefix", func(t *testing.T) { crashKeepsPrefix(t, open) })
 }
 
 func put(t *testing.T, s core.Store, key, value string) {
@@ -174,37 +183,6 @@ func deleteRange(t *testing.T, open Open) {
 	require.Equal(t, "a=v b=again d=v", list(t, s, nil, nil))
 }
 
-// model applies random changes to the store and to a Mem, and compares the two.
-func model(t *testing.T, open Open) {
-	s, _ := open(t)
-	want := NewMem()
-	rng := rand.New(rand.NewPCG(1, 2))
-	key := func() []byte { return fmt.Appendf(nil, "key%02d", rng.IntN(60)) }
-	for i := range 2000 {
-		sync := core.Sync(rng.IntN(3) % (1 + i%3))
-		if rng.IntN(50) == 0 {
-			lower, upper := key(), key()
-			if bytes.Compare(lower, upper) >= 0 {
-				continue
-			}
-			require.NoError(t, s.DeleteRange(lower, upper, sync))
-			require.NoError(t, want.DeleteRange(lower, upper, sync))
-			continue
-		}
-		var ops []core.Op
-		for range 1 + rng.IntN(4) {
-			ops = append(ops, core.Op{Key: key(), Value: fmt.Append(nil, i), Delete: rng.IntN(3) == 0})
-		}
-		require.NoError(t, s.Apply(ops, sync))
-		require.NoError(t, want.Apply(ops, sync))
-		if i%100 == 0 {
-			lower := key()
-			require.Equal(t, list(t, want, lower, nil), list(t, s, lower, nil))
-		}
-	}
-	require.Equal(t, list(t, want, nil, nil), list(t, s, nil, nil))
-}
-
 // concurrentAtomicity writes pairs of keys in one batch, and checks that concurrent scans never see
 // the two differ.
 func concurrentAtomicity(t *testing.T, open Open) {
@@ -240,33 +218,8 @@ func concurrentAtomicity(t *testing.T, open Open) {
 	wg.Wait()
 }
 
-// crashKeepsPrefix checks that a crash preserves a prefix of the batches, which includes the last
-// one written with SyncNow, and never part of a batch.
-func crashKeepsPrefix(t *testing.T, open Open) {
-	s, crash := open(t)
-	const last = 30
-	for i := range 50 {
-		sync := core.SyncLater
-		if i == last {
-			sync = core.SyncNow
-		}
-		v := fmt.Append(nil, i)
-		require.NoError(t, s.Apply([]core.Op{{Key: []byte("x"), Value: v}, {Key: []byte("y"), Value: v}, {Key: fmt.Appendf(nil, "k%02d", i)}}, sync))
-	}
-	after := crash()
-	x := get(t, after, "x")
-	require.Equal(t, x, get(t, after, "y"))
-	upTo := 0
-	_, err := fmt.Sscan(x, &upTo)
-	require.NoError(t, err)
-	require.GreaterOrEqual(t, upTo, last)
-	for i := range 50 {
-		require.Equal(t, i <= upTo, get(t, after, fmt.Sprintf("k%02d", i)) != "-", "change %d of %d", i, upTo)
-	}
-}
-
 func backfill(t *testing.T, open Open) {
-	s, crash := open(t)
+	s, faults := open(t)
 	put(t, s, "a", "earlier")
 	put(t, s, "b", "earlier")
 	require.NoError(t, s.DeleteRange([]byte("b"), []byte("z"), core.SyncLater))
@@ -284,5 +237,5 @@ func backfill(t *testing.T, open Open) {
 	}))
 	const want = "a=earlier b=copy c=concurrent \xf8=copy"
 	require.Equal(t, want, list(t, s, nil, nil))
-	require.Equal(t, want, list(t, crash(), nil, nil))
+	require.Equal(t, want, list(t, faults.Crash(), nil, nil))
 }
