@@ -11,9 +11,10 @@
 // A Clock is safe for concurrent use.
 //
 // There is one exception. If the clock is further ahead of the wall clock than any remote timestamp
-// may be, the wall clock must have been wrong and has been corrected. The clock then steps back to
-// it and lowers its ceiling. Callers must therefore not rely on timestamps to be unique. They must
-// not judge expiry by them either, because they can be a minute ahead; see package clockoffset.
+// may be, the clock steps back to it and lowers its ceiling. That happens after a wrong wall clock
+// has been corrected, or after dozens of restarts in quick succession. Callers must therefore not
+// rely on timestamps to be unique. They must not judge expiry by them either, because they can be a
+// minute ahead; see package clockoffset.
 package hlc
 
 import (

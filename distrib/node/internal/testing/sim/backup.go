@@ -153,6 +153,7 @@ type restoreRun struct {
 // new namespace, which is then dropped.
 func (w *world) restoreBackup() {
 	r := restoreRun{world: newWorld(Options{Seed: w.rng.Uint64(), Log: w.log})}
+	r.coverage = w.coverage
 	r.unobserved, r.clients, r.keys, r.tokens, r.coldKeys = true, nil, nil, nil, 0
 	if w.chance(500) {
 		r.into = &core.Namespace{Name: "copy"}

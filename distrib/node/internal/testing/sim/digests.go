@@ -19,23 +19,18 @@ func (w *world) checkDigests() {
 		if n.process == nil {
 			continue
 		}
-		n.checkDisk()
+		n.checkDisk(n.store)
 		if !slices.Equal(ringHashes(n.replica()), ringHashes(n.process.Data)) {
 			w.history.violation(w, "the digests in the memory of %s differ from its records", n.name())
 		}
 	}
 }
 
-// checkDisk checks that the node's stored versions and digests match its records.
-func (n *node) checkDisk() {
-	n.checkVersions()
-	n.checkStoredDigests()
-}
-
-func (n *node) checkStoredDigests() {
-	restarted := n.replica()
+// checkStoredDigests checks that the digests on one of the node's disks match its records.
+func (n *node) checkStoredDigests(disk core.Store) {
+	restarted := n.replicaOn(disk)
 	mustNot(restarted.LoadDigests(n.w.digestLeafBytes))
-	if !slices.Equal(ringHashes(n.replica()), ringHashes(restarted)) {
+	if restarted.HasDigests() && !slices.Equal(ringHashes(n.replicaOn(disk)), ringHashes(restarted)) {
 		n.w.history.violation(n.w, "the stored digests of %s differ from its records", n.name())
 	}
 }

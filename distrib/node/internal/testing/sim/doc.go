@@ -75,7 +75,8 @@
 //     also be wiped, or restored from a copy taken before an earlier start.
 //   - A range of a node's store is damaged, and shows older entries once it has been salvaged.
 //   - A crash destroys a node's last fsync, and may tear the last writes of other nodes.
-//   - A node crashes just before or after its store commits a backfill; see backfill.go.
+//   - A node crashes after any synced call of its store, with or without a dropped tail, also while
+//     it starts, rebuilds or heals; see crash_sites.go.
 //   - A node's disk hangs, so that the syncs of replicated writes do not finish.
 //   - A paused node handles all queued events when it resumes.
 //   - Clocks drift and are slightly off. One or several may be wrong by up to a year; see
@@ -91,6 +92,8 @@
 //     ONE may be stale if its replica has been removed (unnoticedRemovals).
 //   - No dot is issued twice, no write is applied with two dots, and each value that is read equals
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
+//   - After each crash, the derived entries on the disk match its records or are marked as
+//     untrusted. The fences and the clock's ceiling cover all values that were used; see disk.go.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.

@@ -13,10 +13,7 @@ func hasDamagedTails(seed uint64) bool { return seed%7 < 2 }
 // damageTail crashes n and destroys the writes of its last fsync. Some other nodes lose power too.
 // Their last writes may be torn, which loses nothing but looks the same.
 func (w *world) damageTail(n *node, duration time.Duration) {
-	damaged := n.store.DropLastSync()
-	w.crashNode(n, 0, w.between(time.Millisecond, duration))
-	w.history.recordLosses(n, diskLoss, n.store, damaged)
-	n.store = damaged
+	w.dropTail(n, w.between(time.Millisecond, duration))
 	share := []int{0, 500, 1000}[w.rng.IntN(3)]
 	for _, o := range w.presentNodes() {
 		if w.canInject(crash, o) && w.chance(share) {
@@ -24,6 +21,22 @@ func (w *world) damageTail(n *node, duration time.Duration) {
 			o.store.DroppedTail = w.chance(500)
 		}
 	}
+}
+
+// dropTail crashes n, and destroys the writes of its last fsync.
+func (w *world) dropTail(n *node, duration time.Duration) {
+	p, before := n.running, n.store
+	n.kill(0)
+	damaged := before.DropLastSync()
+	w.history.recordLosses(n, diskLoss, n.store, damaged)
+	n.store = damaged
+	n.checkCrash(p, before)
+	w.after(duration, n.start)
+}
+
+// canDropTail reports whether the cluster must recover by itself if n drops a tail.
+func (w *world) canDropTail(n *node) bool {
+	return !w.loadEnded && !slices.ContainsFunc(w.presentNodes(), func(o *node) bool { return o != n && !o.healthy() })
 }
 
 // maybeDamageTail is called after an fsync of replicated writes. It sometimes damages them just
@@ -38,6 +51,8 @@ func (p *process) maybeDamageTail() {
 func (s store) HasDroppedTail() (bool, error) { return s.DroppedTail, nil }
 
 func (s store) ClearDroppedTail() error {
-	s.DroppedTail = false
-	return nil
+	return s.write(true, func() error {
+		s.DroppedTail = false
+		return nil
+	})
 }

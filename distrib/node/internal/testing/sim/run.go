@@ -106,6 +106,8 @@ type scenario struct {
 	pageKeys        int           // if not 0, limits the entries of a page
 	digestLeafBytes int64         // see server.Options
 	upgrades        bool          // see hasUpgrade
+	repairInterval  time.Duration // see server.Options
+	syncCrashScale  time.Duration // a site with visits this far apart is rare; 0 disables crash_sites.go
 	dropWakeUps     bool          // see server.Options
 }
 
@@ -306,6 +308,7 @@ func newWorld(o Options) *world {
 	for range clients {
 		w.addClient()
 	}
+	w.chooseStorageFaults()
 	return w
 }
 

@@ -64,6 +64,7 @@ func TestSeeds(t *testing.T) {
 		many.requireNoFailure(t)
 		t.Logf("%d seeds done, next seed %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
 	}
+	countCrashSites(t, many.coverage)
 	t.Logf("occurrences of rare situations:\n%v", many.coverage)
 	if *manySeeds >= 2000 {
 		require.Empty(t, many.coverage.Missed(), "no seed has reached these situations")

@@ -123,6 +123,7 @@ func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest,
 
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
 	sent := t.sendTime()
+	t.p.noteRequest(request)
 	request = bytes.Clone(request) // the request may arrive after done has been called
 	t.send(deadline, to, "step", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		q.Handler.StartStep(key, request, func(result []byte, err error) { reply(result, err) })

@@ -41,6 +41,7 @@ type world struct {
 	reapsAgain bool                               // reaping rounds may start although the cluster is healing
 	stats      Stats
 	coverage   Coverage
+	syncVisits map[string]int // by call stack; nil in a world that neither crashes at syncs nor checks disks
 	// unobserved means that the history does not follow the nodes, because it has no clients.
 	unobserved  bool
 	backup      *backupRun // nil until one has finished
@@ -51,6 +52,7 @@ type world struct {
 	goodOffsets *span // see goodRange
 	// slowProbes means that a node has left the range of the good clocks after a slow probe.
 	slowProbes        bool
+	resumedFarAhead   bool          // see mayStepBack
 	wrongTimeReported bool          // checkTime reports only its first violation
 	detached          int           // the writes that are unfinished although their clients have moved on
 	lastAttemptAt     time.Duration // when the last delayed attempt of a write executes

@@ -1,0 +1,202 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"math"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+)
+
+// This file checks a node's disk immediately after a crash, because the repairs that follow would
+// hide most inconsistencies. A disk with a corruption that the node has not recorded is checked
+// once the node has done so.
+
+// checkCrash checks the disk that the process p has left. before is the store as p saw it.
+func (n *node) checkCrash(p *process, before *storetest.Mem) {
+	if p == nil || n.w.syncVisits == nil || n.corruption != nil {
+		return
+	}
+	n.checkDisk(n.store)
+	used, stored := p.usedBounds(), boundsOn(n.store)
+	if stored.epoch < used.epoch || stored.fence < used.fence || stored.ceiling < used.ceiling {
+		n.w.history.violation(n.w, "%s has used %+v, but has %+v after a crash", n.name(), used, stored)
+	}
+	if p.Repairer != nil && !p.impaired { // the recheck continues after a failed step
+		n.checkRecheck(p.Data.Unindexed().Without(unindexedOn(before)))
+	}
+}
+
+// checkDisk checks that all derived entries of a store match its records and registers, or are
+// marked as untrusted.
+func (n *node) checkDisk(s *storetest.Mem) {
+	if n.w.syncVisits == nil || n.corruption != nil {
+		return
+	}
+	disk := copyOf(s)
+	lost := lostOn(disk)
+	n.checkVersions(disk, lost.Tokens())
+	n.checkStoredDigests(disk)
+	n.checkRegisterEntries(disk, lost.Records.With(lost.Registers...))
+	if len(lost.Tokens()) == 0 { // otherwise the index counts as incomplete
+		n.checkDeadlines(disk)
+	}
+}
+
+// copyOf returns a copy of a store that a check may modify.
+func copyOf(s *storetest.Mem) *storetest.Mem {
+	c := s.Crash(s.Unsynced())
+	c.OnChange, c.Full = nil, false
+	return c
+}
+
+// plainStore is a damage.Store without faults.
+type plainStore struct{ *storetest.Mem }
+
+func (plainStore) DiskBytes() int64 { return 0 }
+
+func lostOn(disk *storetest.Mem) damage.Lost {
+	g := damage.NewGuard(plainStore{disk}, nil)
+	mustNot(g.Open(context.Background()))
+	return g.Lost()
+}
+
+func unindexedOn(disk core.Store) damage.Tokens {
+	keys, _, err := damage.ReadUnindexed(disk)
+	return must(keys, err).Tokens()
+}
+
+// checkRegisterEntries checks that a scan of the registers finds those that are stored in heads,
+// and that a scan of the heads finds the other accepted values.
+func (n *node) checkRegisterEntries(disk *storetest.Mem, lost damage.Keys) {
+	for _, key := range n.w.keys {
+		if lost.Has(key) {
+			continue
+		}
+		head := must(n.replicaOn(disk).Get(key))
+		entry, err := disk.Get(core.HeadKey(core.RegisterPrefix(), ring.TokenOf(key).Hi, key))
+		switch {
+		case head.Register != nil && (err != nil || len(entry) > 0):
+			n.w.history.violation(n.w, "%q: %s has a register in the head, but no empty entry for it", key, n.name())
+		case len(entry) > 0 && !head.HasRegister && new(must(register.DecodeState(entry))).HasValue():
+			n.w.history.violation(n.w, "%q: %s has accepted a value, but the head does not show it", key, n.name())
+		}
+	}
+}
+
+// checkDeadlines checks that the index of deadlines is incomplete, or has every entry of a new one.
+func (n *node) checkDeadlines(disk *storetest.Mem) {
+	lower, upper := []byte{byte(core.SpaceDeadline)}, []byte{byte(core.SpaceDeadline) + 1}
+	rebuilt := copyOf(disk)
+	mustNot(rebuilt.DeleteRange(lower, upper, core.SyncLater))
+	for _, s := range []core.Store{disk, rebuilt} {
+		r := replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), ActorEpochs: &replica.ActorEpochs{}})
+		mustNot(r.BuildIndex(func(int) error { return nil }))
+	}
+	mustNot(rebuilt.Scan(lower, upper, func(key, _ []byte) error {
+		if _, err := disk.Get(key); err != nil {
+			n.w.history.violation(n.w, "the index of deadlines of %s lacks the entry %q", n.name(), key)
+		}
+		return nil
+	}))
+}
+
+// checkRecheck checks that the node will still check the versions that only its memory distrusted.
+// The stored progress must not have passed them.
+func (n *node) checkRecheck(distrusted damage.Tokens) {
+	var progress struct{ Next uint64 }
+	if b := metaOn(n.store, "recheck"); b != nil {
+		mustNot(json.Unmarshal(b, &progress))
+	}
+	for _, span := range distrusted.Without(unindexedOn(n.store)) {
+		if span.First-progress.Next > math.MaxUint64/2 { // the pass wraps around
+			n.w.history.violation(n.w, "%s has crashed before checking its versions from token %x, but will resume at %x", n.name(), span.First, progress.Next)
+			return
+		}
+	}
+}
+
+// bounds holds the values of a node that must survive every crash.
+type bounds struct {
+	epoch   uint64 // the acceptor refuses older epochs
+	fence   uint64 // the node refuses all requests from older epochs
+	ceiling distrib.Timestamp
+}
+
+func metaKey(name string) []byte { return append([]byte{byte(core.SpaceMeta)}, name...) }
+
+func metaOn(disk core.Store, name string) []byte {
+	b, err := disk.Get(metaKey(name))
+	if errors.Is(err, core.ErrNotFound) {
+		return nil
+	}
+	return must(b, err)
+}
+
+// numberOn returns an entry of core.SpaceMeta that has 8 bytes, or 0 if it is missing.
+func numberOn(disk core.Store, name string) uint64 {
+	return binary.BigEndian.Uint64(append(metaOn(disk, name), make([]byte, 8)...))
+}
+
+func boundsOn(disk core.Store) bounds {
+	var progress struct{ Fence uint64 }
+	if b := metaOn(disk, "move"); b != nil {
+		mustNot(json.Unmarshal(b, &progress))
+	}
+	return bounds{numberOn(disk, "fence"), progress.Fence, distrib.Timestamp(numberOn(disk, "ceiling"))}
+}
+
+// openStore returns the node's store for the process. Earlier processes may have used its bounds.
+func (p *process) openStore() store {
+	p.used = bounds{}
+	if p.n.corruption == nil {
+		p.used = boundsOn(p.n.store)
+	}
+	p.w.resumedFarAhead = p.w.resumedFarAhead || p.used.ceiling > distrib.TimestampOf(p.now().Add(hlc.MaxAhead))
+	return store{p.n.store, p.n}
+}
+
+func (p *process) usedBounds() bounds {
+	used := p.used
+	if p.Recovery != nil {
+		used.epoch = max(used.epoch, p.Recovery.Fence(0))
+	}
+	if p.Repairer != nil { // the node has adopted its view
+		used.fence = max(used.fence, p.View().Topology.Fence)
+	}
+	return used
+}
+
+// noteRequest records the timestamp of a ballot that the process has chosen. It may exceed the
+// ceiling if it follows a timestamp far ahead, or if the store has refused to raise the ceiling.
+func (p *process) noteRequest(request []byte) {
+	q := must(register.DecodeRequest(request))
+	if q.Kind != register.Prepare || p.w.syncVisits == nil || p.n.corruption != nil {
+		return
+	}
+	if p.w.mayStepBack() || p.impaired {
+		q.Ballot.Time = min(q.Ballot.Time, distrib.Timestamp(numberOn(p.n.store, "ceiling")))
+	}
+	p.used.ceiling = max(p.used.ceiling, q.Ballot.Time)
+}
+
+// noteWrite allows the process to lower its ceiling when its clock steps back.
+func (p *process) noteWrite(ops []core.Op) {
+	if p.w.mayStepBack() && len(ops) > 0 && bytes.Equal(ops[0].Key, metaKey("ceiling")) {
+		p.used.ceiling = min(p.used.ceiling, distrib.Timestamp(binary.BigEndian.Uint64(ops[0].Value)))
+	}
+}
+
+// mayStepBack reports whether a hybrid logical clock can have been more than hlc.MaxAhead ahead.
+// That takes a wrong clock, or many restarts, each of which resumes from a higher ceiling.
+func (w *world) mayStepBack() bool { return w.clocks != goodClocks || w.resumedFarAhead }
