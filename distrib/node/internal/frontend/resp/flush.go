@@ -33,25 +33,6 @@ import (
 // fact depends on the announcements, so a flush does not need all nodes. A node that can update a
 // key reaches a majority of its replicas, and one of those relays the announcements if necessary.
 
-// Announcement describes a flush in progress to a node.
-type Announcement struct {
-	ID         uint64 // random
-	Namespaces []string
-	Cutoff     service.Cutoff // 0 before step 5
-	Ended      bool
-}
-
-// Cluster connects a flush to all nodes, including this one.
-type Cluster interface {
-	// CanAnnounce reports whether the cluster version allows announcements to all nodes.
-	CanAnnounce() bool
-	// Announce applies q to the FlushTable of each node that it can reach. It returns the latest of
-	// the nodes' hybrid clocks.
-	Announce(ctx context.Context, q Announcement) distrib.Timestamp
-	// SlowestClock returns a time that the clocks of all nodes have reached.
-	SlowestClock() time.Time
-}
-
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
 	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
 
@@ -100,6 +81,7 @@ func (c *conn) flushAll(args [][]byte) (command.Reply, error) {
 // flush is the state of a FLUSHDB or FLUSHALL that this node coordinates.
 type flush struct {
 	*conn
+	announcer  Announcer
 	id         uint64
 	prefix     string
 	namespaces []string
@@ -114,13 +96,12 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	}
 	defer release()
 	c.server.opts.Logger.Info("a Redis client is deleting all keys", "namespaces", namespaces, "caller", c.caller.String(), "from", c.net.RemoteAddr().String())
-	f := &flush{conn: c, id: rand.Uint64(), prefix: prefix, namespaces: namespaces}
+	f := &flush{conn: c, announcer: Announcer{c.server.opts.Cluster, c.server.store.flushes}, id: rand.Uint64(), prefix: prefix, namespaces: namespaces}
 	latest, firstWrong, err := f.surveyTimestamps()
 	if err != nil || len(f.namespaces) == 0 {
 		return err
 	}
-	cluster := c.server.opts.Cluster
-	if !cluster.CanAnnounce() {
+	if !c.server.opts.Cluster.CanAnnounce() {
 		return errFlushNeedsUpgrade
 	}
 	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
@@ -131,7 +112,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 		return err
 	}
 	latest = max(latest, f.announce()) // a node may have proposed a forwarded update since its first answer
-	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, cluster.SlowestClock()) }); err != nil {
+	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, f.announcer.slowestClock()) }); err != nil {
 		return err
 	}
 	f.cutoff = service.Cutoff(latest)
@@ -191,11 +172,11 @@ func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
 }
 
 func (f *flush) announce() (latestClock distrib.Timestamp) {
-	return f.server.opts.Cluster.Announce(f.server.closing, Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff})
+	return f.announcer.announce(f.server.closing, Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff}).Clock
 }
 
 func (f *flush) announceEnd() {
-	f.server.opts.Cluster.Announce(context.Background(), Announcement{ID: f.id, Ended: true})
+	f.announcer.announce(context.Background(), Announcement{ID: f.id, Ended: true})
 }
 
 // pauseUpdates performs step 2. A restart, or a write in any namespace, can leave a hybrid clock so

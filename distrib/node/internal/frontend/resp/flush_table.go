@@ -44,9 +44,9 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 	})
 }
 
-// Apply records an announcement, and waits for the updates that began before the first announcement
+// apply records an announcement, and waits for the updates that began before the first announcement
 // of that flush.
-func (t *FlushTable) Apply(ctx context.Context, q Announcement) error {
+func (t *FlushTable) apply(ctx context.Context, q Announcement) error {
 	f := t.renew(q)
 	if q.Ended {
 		t.end(f)

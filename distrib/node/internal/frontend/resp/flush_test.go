@@ -11,23 +11,22 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
 
 // singleNode is a cluster with one old key. Its hybrid clock has reached observed.
 type singleNode struct {
 	scriptedService
+	Cluster  // nil, for the methods that concern other nodes
 	table    FlushTable
 	observed distrib.Timestamp
-	cutoff   service.Cutoff // the latest that was announced
 }
 
-func (*singleNode) CanAnnounce() bool       { return true }
-func (*singleNode) SlowestClock() time.Time { return time.Now() }
-
-func (n *singleNode) Announce(ctx context.Context, q Announcement) distrib.Timestamp {
-	_ = n.table.Apply(ctx, q) // ctx does not end
-	n.cutoff = max(n.cutoff, q.Cutoff)
+func (*singleNode) CanAnnounce() bool          { return true }
+func (*singleNode) Nodes() (uint64, []uint64)  { return 1, nil }
+func (*singleNode) Time() *clockoffset.Monitor { return clockoffset.Trusting(time.Now) }
+func (n *singleNode) Tick() distrib.Timestamp {
 	return max(n.observed, distrib.TimestampOf(time.Now()))
 }
 
@@ -48,7 +47,11 @@ func TestUpdatesRunWhileFlushAwaitsFastClock(t *testing.T) {
 		reply, err := c.replies.ReadString('\n')
 		require.NoError(c, err)
 		require.Equal(c, "+OK\r\n", reply)
-		require.GreaterOrEqual(c, n.cutoff, service.Cutoff(n.observed))
+		var cutoff service.Cutoff
+		for _, f := range n.table.flushes {
+			cutoff = max(cutoff, f.cutoff)
+		}
+		require.GreaterOrEqual(c, cutoff, service.Cutoff(n.observed))
 		require.NoError(c, updateErr)
 	})
 }
