@@ -1,21 +1,16 @@
 package main
 
 import (
-	"bufio"
-	"cmp"
 	"context"
-	"encoding/gob"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
-	"sync"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/bulkdelete"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
@@ -103,24 +98,19 @@ func (a *app) deletePrefix(ctx context.Context, arg string, level client.Level, 
 		scan.Level.Consistency = client.All
 	}
 	return a.withClient(ctx, func(c *client.Client) error {
-		list, err := os.CreateTemp("", "kvctl-del-")
-		if err != nil {
-			return fmt.Errorf("create the list of keys: %w; set TMPDIR to a writable directory", err)
-		}
-		defer list.Close()
-		_ = os.Remove(list.Name()) // the open file stays usable
-		count, err := listVersions(ctx, c, scan, list)
+		list, err := bulkdelete.Scan(ctx, c, scan)
 		if err != nil {
 			return err
 		}
+		defer list.Close()
 		if !confirmed {
 			question := fmt.Sprintf("Keys that start with %q %s, in cluster %s: %s\nDelete them?",
-				prefix, a.describeNamespace(), c.ClusterID(), cli.Count(count))
+				prefix, a.describeNamespace(), c.ClusterID(), cli.Count(list.Keys))
 			if err := a.confirm(ctx, question); err != nil {
 				return err
 			}
 		}
-		n, err := a.deleteListed(ctx, c, list, count, level)
+		n, err := a.deleteListed(ctx, c, list, level)
 		if err != nil {
 			fmt.Fprintf(a.stderr, "warning: stopped after deleting at least %s of the keys; run the command again to finish\n", cli.Count(n))
 			return err
@@ -136,25 +126,6 @@ func (a *app) describeNamespace() string {
 	return "in namespace " + a.conn.namespace
 }
 
-// listedKey is a key with the context of the versions to delete.
-type listedKey struct{ Key, Context []byte }
-
-// listVersions writes a listedKey for each key of a scan to list, and rewinds it. The scan ends
-// before the first delete, so a client that sees a deletion and then writes does not lose that
-// write.
-func listVersions(ctx context.Context, c *client.Client, scan client.ScanOptions, list io.WriteSeeker) (count int64, err error) {
-	buffer := bufio.NewWriter(list)
-	encoder := gob.NewEncoder(buffer)
-	err = c.Scan(ctx, scan, func(item *client.Item) error {
-		count++
-		return encoder.Encode(listedKey{item.Key, item.Context})
-	})
-	if err = cmp.Or(err, buffer.Flush()); err == nil {
-		_, err = list.Seek(0, io.SeekStart)
-	}
-	return count, err
-}
-
 // isLastWriteWins reports whether the namespace ignores the context of an eventual delete.
 func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (lastWriteWins bool, err error) {
 	err = a.callCluster(ctx, c, a.conn.timeout, func(ctx context.Context, cluster api.ClusterClient, node string) error {
@@ -167,55 +138,18 @@ func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (lastWriteW
 	return lastWriteWins, err
 }
 
-// deleteConcurrency is the number of deletes in flight. They share fsyncs.
-const deleteConcurrency = 64
-
-// deleteListed deletes the versions in a list from listVersions, and returns the number of
-// successful deletes.
-func (a *app) deleteListed(ctx context.Context, c *client.Client, list io.Reader, count int64, level client.Level) (deleted int64, _ error) {
-	ignoresContext, err := a.isLastWriteWins(ctx, c)
+// deleteListed deletes the versions in list, and returns the number of successful deletes.
+func (a *app) deleteListed(ctx context.Context, c *client.Client, list *bulkdelete.List, level client.Level) (deleted int64, _ error) {
+	lastWriteWins, err := a.isLastWriteWins(ctx, c)
 	if err != nil {
 		return 0, err
 	}
-	bar := cli.NewProgress(a.stderr, "delete", "keys", count)
+	bar := cli.NewProgress(a.stderr, "delete", "keys", list.Keys)
 	defer bar.Finish()
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(deleteConcurrency)
-	var mu sync.Mutex // guards deleted and the warning
-	for decoder := gob.NewDecoder(list); count > 0; count-- {
-		var k listedKey
-		if err = cmp.Or(ctx.Err(), decoder.Decode(&k)); err != nil {
-			break
-		}
-		g.Go(func() error {
-			p, err := k.delete(ctx, c, level, ignoresContext || c.IsLinearizable(level))
-			if err != nil || p == nil {
-				return err
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			a.warnFallbacks(p.Acknowledged, fallbackWrite)
-			deleted++
-			bar.Add(1)
-			return nil
-		})
-	}
-	err = cmp.Or(g.Wait(), err)
+	err = list.Delete(ctx, bulkdelete.Options{Level: level, LastWriteWins: lastWriteWins, OnDelete: func(p *client.Put) {
+		a.warnFallbacks(p.Acknowledged, fallbackWrite)
+		deleted++
+		bar.Add(1)
+	}})
 	return deleted, err
-}
-
-// delete deletes the listed versions. Its result is nil if a swap finds them overwritten.
-func (k listedKey) delete(ctx context.Context, c *client.Client, level client.Level, useSwap bool) (*client.Put, error) {
-	if useSwap {
-		switch swap, err := c.DeleteIf(ctx, k.Key, client.Expected{Context: k.Context}, client.SwapOptions{}); {
-		case err != nil:
-			return nil, err
-		case swap.Swapped:
-			return &client.Put{}, nil
-		case len(swap.Current.Siblings) < 2:
-			return nil, nil
-		}
-		level = client.Level{Strict: true} // only an eventual delete can spare a later sibling
-	}
-	return c.Delete(ctx, k.Key, client.DeleteOptions{Level: level, Context: k.Context})
 }

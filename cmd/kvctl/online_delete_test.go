@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/bulkdelete"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/node"
 )
@@ -30,15 +31,13 @@ func TestDeletePrefixKeepsLaterWrites(t *testing.T) {
 			}
 		}
 		put("old", "rewritten")
-		list, err := os.CreateTemp(t.TempDir(), "")
+		list, err := bulkdelete.Scan(ctx, c, client.ScanOptions{})
 		require.NoError(t, err)
 		defer list.Close()
-		count, err := listVersions(ctx, c, client.ScanOptions{}, list)
-		require.NoError(t, err)
 		put("rewritten", "new")
 		a := &app{stderr: os.Stderr}
 		a.conn.namespace, a.conn.timeout = name, time.Minute
-		_, err = a.deleteListed(ctx, c, list, count, client.Level{})
+		_, err = a.deleteListed(ctx, c, list, client.Level{})
 		require.NoError(t, err)
 		var left []string
 		for item, err := range c.All(ctx, client.ScanOptions{}) {

@@ -37,7 +37,7 @@ func groupOf(pkg string) string {
 	}
 	return cmp.Or(map[string]string{
 		"distrib/api": "base", "distrib": "model", "distrib/certs": "model", "distrib/collection": "model",
-		"distrib/client": "client", "distrib/valkeyriestore": "client", "distrib/node": "node",
+		"distrib/client": "client", "distrib/bulkdelete": "client", "distrib/valkeyriestore": "client", "distrib/node": "node",
 	}[pkg], pkg)
 }
 
@@ -159,7 +159,7 @@ var allowed = map[string][]string{
 		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/manifest", "internal/record", "internal/vfs",
 	},
 	"cmd/kvctl": {
-		"distrib", "distrib/api", "distrib/certs", "distrib/client", "distrib/collection", "engine", "internal/cli",
+		"distrib", "distrib/api", "distrib/bulkdelete", "distrib/certs", "distrib/client", "distrib/collection", "engine", "internal/cli",
 		"internal/dataset", "internal/inspect",
 		"cmd/kvctl/internal/backup", "cmd/kvctl/internal/importer",
 	},
