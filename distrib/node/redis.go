@@ -36,6 +36,7 @@ func (n *Node) listenRESP(ctx context.Context) error {
 		return nil
 	})
 	n.redis.listener = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections})
+	n.redis.flushes.RecordStart()
 	n.redis.addr = n.cfg.advertised(ctx, l.Addr().String())
 	return nil
 }

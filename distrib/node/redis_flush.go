@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -10,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
@@ -28,12 +30,12 @@ func (s flushServer) AnnounceFlush(ctx context.Context, q *peer.AnnounceFlushReq
 	}
 	announcer := resp.Announcer{Cluster: flushCluster{s.n}, Table: &s.n.redis.flushes}
 	a, err := announcer.Receive(ctx, resp.Announcement{
-		ID: q.Id, Namespaces: q.Namespaces, Cutoff: service.Cutoff(q.Cutoff), Ended: q.Ended, RelayTo: q.RelayTo,
+		ID: q.Id, Namespaces: q.Namespaces, Cutoff: service.Cutoff(q.Cutoff), Ended: q.Ended, RelayTo: q.RelayTo, Silent: q.Silent,
 	})
 	if err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
-	return &peer.AnnounceFlushResponse{Clock: uint64(a.Clock)}, nil
+	return &peer.AnnounceFlushResponse{Nodes: a.Nodes, Clock: uint64(a.Clock), Unaware: uint64(a.Unaware)}, nil
 }
 
 // flushCluster implements resp.Cluster.
@@ -62,11 +64,25 @@ func (n flushCluster) Send(ctx context.Context, to uint64, q resp.Announcement) 
 		return resp.Answer{}, err
 	}
 	r, err := peer.NewFlushesClient(conn).AnnounceFlush(ctx, &peer.AnnounceFlushRequest{
-		ClusterId: n.ClusterID(), Id: q.ID, Namespaces: q.Namespaces, Cutoff: uint64(q.Cutoff), Ended: q.Ended, RelayTo: q.RelayTo,
+		ClusterId: n.ClusterID(), Id: q.ID, Namespaces: q.Namespaces, Cutoff: uint64(q.Cutoff), Ended: q.Ended, RelayTo: q.RelayTo, Silent: q.Silent,
 	})
-	return resp.Answer{Clock: distrib.Timestamp(r.GetClock())}, err
+	if err != nil {
+		return resp.Answer{}, err
+	}
+	if len(r.Nodes) == 0 { // from release 0.3.0
+		r.Nodes = []uint64{to}
+	}
+	return resp.Answer{Nodes: r.Nodes, Clock: distrib.Timestamp(r.Clock), Unaware: distrib.Timestamp(r.Unaware)}, nil
 }
 
 func (n flushCluster) Tick() distrib.Timestamp { return n.server.Clock.Tick() }
 
 func (n flushCluster) Time() *clockoffset.Monitor { return n.server.Time }
+
+func (n flushCluster) LastRequest(from uint64) time.Time { return n.peers.LastRequest(from) }
+
+func (n flushCluster) Ring() *ring.Ring {
+	v, release := n.server.Rebalancer.View()
+	defer release()
+	return v.ReadRing()
+}

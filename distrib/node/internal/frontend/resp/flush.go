@@ -2,7 +2,6 @@ package resp
 
 import (
 	"cmp"
-	"context"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -27,17 +26,27 @@ import (
 //  4. It waits until every clock has passed the cutoff.
 //  5. It announces the cutoff. The updates resume, and delete an old value before they use its key.
 //  6. It scans again, and deletes exactly the versions that the cutoff covers.
+//  7. It announces its end, and asks whether any update has missed the announcements.
 //
 // Step 1 makes the cutoff cover every write that was acknowledged before the flush. The flush has
 // no effect before step 5, and a write that begins after step 4 is later than the cutoff. Neither
 // fact depends on the announcements, so a flush does not need all nodes. A node that can update a
 // key reaches a majority of its replicas, and one of those relays the announcements if necessary.
+//
+// A node that returns from a restart or a partition can still update an old value before it hears
+// of the flush. Step 6 cannot tell the result from a later write, so step 7 then reports UNKNOWN.
 
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
 	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
 
 const errFlushNeedsUpgrade command.Error = upgradeCode + "a flush needs cluster version 14, and nothing was deleted; " +
 	"upgrade all nodes, and run kvctl cluster finalize-upgrade"
+
+const (
+	errFlushMissedWrongClock command.Error = unknownCode + "the flush may have missed values that were written with a wrong clock; repeat it"
+	errFlushMissedUpdate     command.Error = unknownCode + "a node has restarted or was unreachable during the flush, " +
+		"and a command such as INCR or EXPIRE may have kept an old value; repeat the flush"
+)
 
 func checkFlushMode(args [][]byte) error {
 	if len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async") {
@@ -107,7 +116,21 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
 		return err
 	}
-	defer f.announceEnd()
+	err = f.deleteAnnounced(latest)
+	unaware, isKnown := f.announcer.end(f.announcement())
+	switch now := f.now().UnixMilli(); {
+	case err != nil:
+		return err
+	case !f.cutoff.Covers(firstWrong, now):
+		return errFlushMissedWrongClock
+	case !isKnown || !f.cutoff.Covers(unaware, now):
+		return errFlushMissedUpdate
+	}
+	return nil
+}
+
+// deleteAnnounced performs steps 2 to 6. latest is the result of step 1.
+func (f *flush) deleteAnnounced(latest distrib.Timestamp) error {
 	if err := f.pauseUpdates(); err != nil {
 		return err
 	}
@@ -117,11 +140,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	}
 	f.cutoff = service.Cutoff(latest)
 	f.announce()
-	err = f.whileAnnounced(f.deleteCovered)
-	if err == nil && !f.cutoff.Covers(firstWrong, f.now().UnixMilli()) {
-		return command.Error(unknownCode + "the flush may have missed values that were written with a wrong clock; repeat it")
-	}
-	return err
+	return f.whileAnnounced(f.deleteCovered)
 }
 
 func (f *flush) now() time.Time {
@@ -171,12 +190,13 @@ func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
 	}
 }
 
-func (f *flush) announce() (latestClock distrib.Timestamp) {
-	return f.announcer.announce(f.server.closing, Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff}).Clock
+func (f *flush) announcement() Announcement {
+	return Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff}
 }
 
-func (f *flush) announceEnd() {
-	f.announcer.announce(context.Background(), Announcement{ID: f.id, Ended: true})
+func (f *flush) announce() (latestClock distrib.Timestamp) {
+	answer, _ := f.announcer.announce(f.server.closing, f.announcement())
+	return answer.Clock
 }
 
 // pauseUpdates performs step 2. A restart, or a write in any namespace, can leave a hybrid clock so
@@ -188,7 +208,7 @@ func (f *flush) pauseUpdates() error {
 	if latest <= distrib.TimestampOf(f.now().Add(maxAhead)) {
 		return nil
 	}
-	f.announceEnd()
+	f.announcer.end(f.announcement())
 	if err := f.awaitTime(latest, f.now()); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
 
@@ -22,11 +23,17 @@ type Announcement struct {
 	Ended      bool
 	// RelayTo lists the nodes to which the receiver must pass the announcement on.
 	RelayTo []uint64
+	// Silent lists the nodes that have not answered at all. The receiver answers for them.
+	Silent []uint64
 }
 
 // Answer is the reply to an Announcement, from one node or merged from several.
 type Answer struct {
-	Clock distrib.Timestamp // the latest of the nodes' hybrid clocks
+	Nodes []uint64          // that have applied the announcement
+	Clock distrib.Timestamp // the latest of their hybrid clocks
+	// Unaware is at least the timestamp of every update that those nodes, or the silent ones, have
+	// made without knowing of the flush.
+	Unaware distrib.Timestamp
 }
 
 // Cluster is a node's connection to the other nodes.
@@ -35,12 +42,17 @@ type Cluster interface {
 	CanAnnounce() bool
 	// Nodes returns the IDs of this node and of all others.
 	Nodes() (self uint64, others []uint64)
-	// Send calls Announcer.Receive on another node.
+	// Send calls Announcer.Receive on another node. After an error, the answer is the zero value.
 	Send(ctx context.Context, to uint64, q Announcement) (Answer, error)
 	// Tick returns a timestamp above those of all linearizable writes that this node has proposed.
 	Tick() distrib.Timestamp
 	// Time returns the node's wall clock.
 	Time() *clockoffset.Monitor
+	// LastRequest returns when this node last received a request for its replicas from another
+	// node, or the zero time.
+	LastRequest(from uint64) time.Time
+	// Ring returns the current placement of keys.
+	Ring() *ring.Ring
 }
 
 // Announcer exchanges the announcements of flushes with the other nodes; see flush.go.
@@ -51,34 +63,59 @@ type Announcer struct {
 
 // Receive applies an announcement to the table, and relays it.
 func (a Announcer) Receive(ctx context.Context, q Announcement) (Answer, error) {
-	if err := a.Table.apply(ctx, q); err != nil {
+	unaware, err := a.Table.apply(ctx, q)
+	if err != nil {
 		return Answer{}, err
 	}
-	_, others := a.Cluster.Nodes()
+	self, others := a.Cluster.Nodes()
+	own := Answer{Nodes: []uint64{self}, Unaware: max(unaware.timestamp, a.fastestClockAt(unaware.inDoubtAt))}
+	for _, id := range q.Silent {
+		own.Unaware = max(own.Unaware, a.fastestClockAt(a.Cluster.LastRequest(id)))
+	}
 	// Each target takes a goroutine, so the topology must bound their number.
 	targets := slices.DeleteFunc(others, func(id uint64) bool { return !slices.Contains(q.RelayTo, id) })
 	q.RelayTo = nil
-	answer, _ := a.broadcast(ctx, q, targets)
-	answer.Clock = max(answer.Clock, a.Cluster.Tick())
+	answer := a.broadcast(ctx, q, targets)
+	own.Clock = max(a.Cluster.Tick(), own.Unaware)
+	answer.merge(own)
 	return answer, nil
 }
 
-// announce sends q to all nodes. The nodes that answer relay it to those that do not.
-func (a Announcer) announce(ctx context.Context, q Announcement) Answer {
+// announce sends q to all nodes but the silent ones. The nodes that answer relay it to those that
+// do not. announce also returns the nodes that have not answered either way.
+func (a Announcer) announce(ctx context.Context, q Announcement) (_ Answer, silent []uint64) {
 	self, others := a.Cluster.Nodes()
-	answer, missed := a.broadcast(ctx, q, append(others, self))
-	if len(missed) == 0 {
-		return answer
+	nodes := without(append(others, self), q.Silent)
+	answer := a.broadcast(ctx, q, nodes)
+	if q.RelayTo = without(nodes, answer.Nodes); len(q.RelayTo) > 0 {
+		answer.merge(a.broadcast(ctx, q, without(answer.Nodes, []uint64{self})))
 	}
-	q.RelayTo = missed
-	relayed, _ := a.broadcast(ctx, q, slices.DeleteFunc(others, func(id uint64) bool { return slices.Contains(missed, id) }))
-	answer.merge(relayed)
-	return answer
+	return answer, without(nodes, answer.Nodes)
+}
+
+// end announces that a flush has ended. It returns an upper bound on the timestamps of the updates
+// that have not known of the flush, or false if there is none.
+func (a Announcer) end(q Announcement) (unaware distrib.Timestamp, isKnown bool) {
+	q.Ended = true
+	answer, silent := a.announce(context.Background(), q)
+	if len(silent) == 0 {
+		return answer.Unaware, true
+	}
+	// An update by a silent node has sent a request to a node that answers, unless silent nodes are
+	// a majority of the key's replicas.
+	q.Silent = silent
+	answer, alsoSilent := a.announce(context.Background(), q)
+	hasSilentMajority := func(s ring.Segment) bool { return 2*len(without(s.Nodes, silent)) < len(s.Nodes) }
+	return answer.Unaware, len(alsoSilent) == 0 && !slices.ContainsFunc(a.Cluster.Ring().Segments(), hasSilentMajority)
+}
+
+func without(nodes, excluded []uint64) []uint64 {
+	return slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return slices.Contains(excluded, id) })
 }
 
 // broadcast sends q to nodes, and merges their answers. It assumes that a node without a usable
 // answer has the fastest tolerated clock.
-func (a Announcer) broadcast(ctx context.Context, q Announcement, nodes []uint64) (all Answer, missed []uint64) {
+func (a Announcer) broadcast(ctx context.Context, q Announcement, nodes []uint64) (all Answer) {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	self, _ := a.Cluster.Nodes()
@@ -92,21 +129,28 @@ func (a Announcer) broadcast(ctx context.Context, q Announcement, nodes []uint64
 		}
 	}
 	sending.Wait()
-	clock := a.Cluster.Time()
 	for i, answer := range answers {
-		if errs[i] != nil {
-			missed = append(missed, nodes[i])
-		}
-		if errs[i] != nil || service.IsFromWrongClock(answer.Clock, clock.Wall().UnixMilli()) {
-			answer.Clock = distrib.TimestampOf(clock.Wall().Add(clock.MaxOffset()))
+		if errs[i] != nil || service.IsFromWrongClock(answer.Clock, a.Cluster.Time().Wall().UnixMilli()) {
+			answer.Clock = a.fastestClockAt(time.Now())
 		}
 		all.merge(answer)
 	}
-	return all, missed
+	return all
 }
 
 func (a *Answer) merge(other Answer) {
+	a.Nodes = append(a.Nodes, other.Nodes...)
 	a.Clock = max(a.Clock, other.Clock)
+	a.Unaware = max(a.Unaware, other.Unaware)
+}
+
+// fastestClockAt returns the reading of the fastest tolerated clock at t, or 0 if t is zero.
+func (a Announcer) fastestClockAt(t time.Time) distrib.Timestamp {
+	if t.IsZero() {
+		return 0
+	}
+	clock := a.Cluster.Time()
+	return distrib.TimestampOf(clock.Wall().Add(clock.MaxOffset() - time.Since(t)))
 }
 
 // slowestClock returns a time that the clocks of all nodes have reached.

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
@@ -24,6 +25,26 @@ type FlushTable struct {
 	mu      sync.Mutex
 	flushes map[uint64]*announcedFlush
 	batches map[chan struct{}]string // each running batch's namespace, by a channel that closes when it ends
+	latest  latestUpdate
+}
+
+// latestUpdate bounds the timestamps that the updates of a node have written.
+type latestUpdate struct {
+	timestamp distrib.Timestamp // the highest that is known
+	inDoubtAt time.Time         // when an update may last have written another; may be zero
+}
+
+// RecordStart must be called when a node starts, because the table does not know the updates of
+// the previous process.
+func (t *FlushTable) RecordStart() { t.recordUpdate(latestUpdate{inDoubtAt: time.Now()}) }
+
+func (t *FlushTable) recordUpdate(u latestUpdate) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.latest.timestamp = max(t.latest.timestamp, u.timestamp)
+	if u.inDoubtAt.After(t.latest.inDoubtAt) {
+		t.latest.inDoubtAt = u.inDoubtAt
+	}
 }
 
 // announcedFlush is a current or recent flush on any node.
@@ -31,6 +52,7 @@ type announcedFlush struct {
 	namespaces []string
 	earlier    []chan struct{} // the batches that do not know of the flush
 	lease      *time.Timer
+	unaware    *latestUpdate // the table's latest, once the earlier batches have ended
 
 	resumeOnce sync.Once
 	resumed    chan struct{}
@@ -44,25 +66,28 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 	})
 }
 
-// apply records an announcement, and waits for the updates that began before the first announcement
-// of that flush.
-func (t *FlushTable) apply(ctx context.Context, q Announcement) error {
+// apply records an announcement. It waits for the updates that began before the first announcement
+// of that flush, and returns their bound.
+func (t *FlushTable) apply(ctx context.Context, q Announcement) (unaware latestUpdate, _ error) {
 	f := t.renew(q)
 	if q.Ended {
 		t.end(f)
-		return nil
-	}
-	if q.Cutoff != 0 {
+	} else if q.Cutoff != 0 {
 		f.resume(q.Cutoff)
 	}
 	for _, ended := range f.earlier {
 		select {
 		case <-ended:
 		case <-ctx.Done():
-			return ctx.Err()
+			return latestUpdate{}, ctx.Err()
 		}
 	}
-	return nil
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f.unaware == nil {
+		f.unaware = new(t.latest)
+	}
+	return *f.unaware, nil
 }
 
 // renew extends the lease of a flush, and adds the flush if it is new.

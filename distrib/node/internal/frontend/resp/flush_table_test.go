@@ -15,7 +15,8 @@ func TestFlushPausesUpdates(t *testing.T) {
 	s, table := &scriptedService{value: []byte("7"), getDelay: time.Millisecond}, &FlushTable{}
 	withOptions(t, Options{Service: s, Flushes: table}, func(c *pipeClient) {
 		announce := func(id uint64, cutoff service.Cutoff) {
-			require.NoError(c, table.apply(c.Context(), Announcement{ID: id, Namespaces: []string{""}, Cutoff: cutoff}))
+			_, err := table.apply(c.Context(), Announcement{ID: id, Namespaces: []string{""}, Cutoff: cutoff})
+			require.NoError(c, err)
 		}
 		incrementDuring := func(event func()) string {
 			_, err := io.WriteString(c, "INCR k\n")
@@ -42,9 +43,11 @@ func TestFlushPausesUpdates(t *testing.T) {
 func TestAnnouncementAfterEndIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table FlushTable
-		require.NoError(t, table.apply(t.Context(), Announcement{ID: 1, Ended: true}))
+		_, err := table.apply(t.Context(), Announcement{ID: 1, Ended: true})
+		require.NoError(t, err)
 		for _, late := range []service.Cutoff{0, 5} {
-			require.NoError(t, table.apply(t.Context(), Announcement{ID: 1, Namespaces: []string{""}, Cutoff: late}))
+			_, err := table.apply(t.Context(), Announcement{ID: 1, Namespaces: []string{""}, Cutoff: late})
+			require.NoError(t, err)
 			require.NoError(t, table.run("", time.Now().Add(time.Second), func(cutoff service.Cutoff) error {
 				require.Zero(t, cutoff)
 				return nil

@@ -64,8 +64,8 @@ func (s *store) emptyEntry() (command.Entry, error) {
 // stateOf converts a response. If the key has siblings, the latest value wins.
 func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 	k.Entry, err = s.emptyEntry()
-	k.context, k.version = r.Context, r.Version
-	for _, v := range r.Siblings {
+	k.context, k.version = r.GetContext(), r.GetVersion()
+	for _, v := range r.GetSiblings() {
 		at := distrib.Timestamp(v.Time)
 		k.time = max(k.time, at)
 		if !v.Deleted && at >= k.valueTime {

@@ -192,10 +192,17 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 		}
 		attempt = max(attempt, minAttempt(time.Since(began)))
 		r, swapErr := s.swap(ctx, at, &k, attempt, left)
-		if swapErr != nil || r.Swapped {
+		if isUnknown(swapErr) {
+			s.flushes.recordUpdate(latestUpdate{inDoubtAt: time.Now()})
+		}
+		if swapErr != nil {
 			return swapErr
 		}
 		read, err = s.stateOf(r.Current)
+		if r.Swapped {
+			s.flushes.recordUpdate(latestUpdate{timestamp: read.time})
+			return nil
+		}
 	}
 	return err
 }

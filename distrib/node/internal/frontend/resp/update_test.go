@@ -136,7 +136,7 @@ func TestSlowBatchReservesKeyAtOnce(t *testing.T) {
 	for runTime, want := range map[time.Duration][]uint32{0: {0, 0, 1, 2}, maxApplyTime: {4, 5, 6, 7}} {
 		synctest.Test(t, func(t *testing.T) {
 			contended := &contendedService{mapService: newMapService()}
-			s := store{retries: retry.NewThrottler(), service: contended, now: func() (time.Time, error) { return time.Now(), nil }}
+			s := store{flushes: &FlushTable{}, retries: retry.NewThrottler(), service: contended, now: func() (time.Time, error) { return time.Now(), nil }}
 			u := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{memory: &claim{memory: &commandMemory{}}}}
 			u.apply = func(k *state, _ workspace) error {
 				time.Sleep(runTime)

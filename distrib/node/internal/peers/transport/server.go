@@ -47,10 +47,12 @@ type ServerOptions struct {
 // Server serves requests from other nodes.
 type Server struct {
 	peer.UnimplementedPeerServer
-	opts       ServerOptions
-	pool       *pool
-	operations sync.WaitGroup // admitted requests that have not been answered
-	received   atomic.Uint64
+	opts         ServerOptions
+	pool         *pool
+	operations   sync.WaitGroup // admitted requests that have not been answered
+	received     atomic.Uint64
+	started      time.Time
+	lastRequests sync.Map // by node ID, an *atomic.Int64 with the time since started
 
 	mu      sync.Mutex // guards the fields below
 	links   map[*serverLink]struct{}
@@ -76,7 +78,7 @@ func NewServer(opts ServerOptions) *Server {
 		opts.OnLearn = func(uint64, core.NodeTime, []byte) {}
 	}
 	opts.Limits = opts.Limits.withDefaults()
-	s := &Server{opts: opts, links: map[*serverLink]struct{}{}}
+	s := &Server{opts: opts, started: time.Now(), links: map[*serverLink]struct{}{}}
 	s.pool = newPool(opts.Limits, s.serve, s.queuedReplies)
 	return s
 }
@@ -86,6 +88,14 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to
 
 // Received returns the number of requests that have arrived, except pings and clock probes.
 func (s *Server) Received() uint64 { return s.received.Load() }
+
+// LastRequest returns when the latest of those requests from a node arrived, or the zero time.
+func (s *Server) LastRequest(from uint64) time.Time {
+	if at, ok := s.lastRequests.Load(from); ok && at.(*atomic.Int64).Load() != 0 {
+		return s.started.Add(time.Duration(at.(*atomic.Int64).Load()))
+	}
+	return time.Time{}
+}
 
 // Rejected returns the number of requests that the worker queue has rejected for overload.
 func (s *Server) Rejected() uint64 { return s.pool.rejected.Load() }
@@ -173,6 +183,7 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 func (s *Server) receive(l *serverLink) error {
 	var chunks reassembler
 	var tasks []task
+	lastRequest, _ := s.lastRequests.LoadOrStore(l.from.Node, new(atomic.Int64))
 	refuse := func(t task, err error) { l.reply(kindFailure, &t.frame, failure{err}, failure{err}.retryAfterMillis()) }
 	for {
 		var in inBatch
@@ -198,7 +209,10 @@ func (s *Server) receive(l *serverLink) error {
 			}
 			return nil
 		})
-		s.received.Add(uint64(len(tasks)))
+		if len(tasks) > 0 {
+			s.received.Add(uint64(len(tasks)))
+			lastRequest.(*atomic.Int64).Store(int64(now.Sub(s.started)))
+		}
 		l.acknowledge(now, chunks.id(), len(in.frames))
 		in.buf.Free()
 		if err != nil {

@@ -89,7 +89,9 @@ type AnnounceFlushRequest struct {
 	Cutoff uint64 `protobuf:"varint,4,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
 	Ended  bool   `protobuf:"varint,5,opt,name=ended,proto3" json:"ended,omitempty"`
 	// The nodes that the caller could not reach. The callee passes the announcement on to them.
-	RelayTo       []uint64 `protobuf:"varint,6,rep,packed,name=relay_to,json=relayTo,proto3" json:"relay_to,omitempty"`
+	RelayTo []uint64 `protobuf:"varint,6,rep,packed,name=relay_to,json=relayTo,proto3" json:"relay_to,omitempty"`
+	// The nodes that no relay could reach either. The callee answers for them in unaware.
+	Silent        []uint64 `protobuf:"varint,7,rep,packed,name=silent,proto3" json:"silent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,10 +168,23 @@ func (x *AnnounceFlushRequest) GetRelayTo() []uint64 {
 	return nil
 }
 
+func (x *AnnounceFlushRequest) GetSilent() []uint64 {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
 type AnnounceFlushResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A timestamp above those of all linearizable writes that the callee has proposed.
-	Clock         uint64 `protobuf:"varint,1,opt,name=clock,proto3" json:"clock,omitempty"`
+	Clock uint64 `protobuf:"varint,1,opt,name=clock,proto3" json:"clock,omitempty"`
+	// The nodes to which the callee has relayed the announcement, and the callee. Release 0.3.0 sets
+	// neither this field nor the next.
+	Nodes []uint64 `protobuf:"varint,2,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	// A timestamp at or above those of all Redis commands that have read and then written a key
+	// without knowing of the flush, on those nodes or on the silent ones.
+	Unaware       uint64 `protobuf:"varint,3,opt,name=unaware,proto3" json:"unaware,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +226,20 @@ func (x *AnnounceFlushResponse) GetClock() uint64 {
 	return 0
 }
 
+func (x *AnnounceFlushResponse) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *AnnounceFlushResponse) GetUnaware() uint64 {
+	if x != nil {
+		return x.Unaware
+	}
+	return 0
+}
+
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
@@ -219,7 +248,7 @@ const file_peer_proto_rawDesc = "" +
 	"peer.proto\x12\x0fcambium.peer.v1\"5\n" +
 	"\x05Batch\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06frames\x18\x02 \x01(\fR\x06frames\"\xae\x01\n" +
+	"\x06frames\x18\x02 \x01(\fR\x06frames\"\xc6\x01\n" +
 	"\x14AnnounceFlushRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -229,9 +258,12 @@ const file_peer_proto_rawDesc = "" +
 	"namespaces\x12\x16\n" +
 	"\x06cutoff\x18\x04 \x01(\x04R\x06cutoff\x12\x14\n" +
 	"\x05ended\x18\x05 \x01(\bR\x05ended\x12\x19\n" +
-	"\brelay_to\x18\x06 \x03(\x04R\arelayTo\"-\n" +
+	"\brelay_to\x18\x06 \x03(\x04R\arelayTo\x12\x16\n" +
+	"\x06silent\x18\a \x03(\x04R\x06silent\"]\n" +
 	"\x15AnnounceFlushResponse\x12\x14\n" +
-	"\x05clock\x18\x01 \x01(\x04R\x05clock2F\n" +
+	"\x05clock\x18\x01 \x01(\x04R\x05clock\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\x04R\x05nodes\x12\x18\n" +
+	"\aunaware\x18\x03 \x01(\x04R\aunaware2F\n" +
 	"\x04Peer\x12>\n" +
 	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x012i\n" +
 	"\aFlushes\x12^\n" +
