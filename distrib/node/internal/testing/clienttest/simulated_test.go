@@ -20,7 +20,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
@@ -40,9 +42,16 @@ const (
 	// clientSide stands for all clients in simulatedCluster.cut.
 	clientSide = 0
 
-	orderedNamespace  = "ordered"
-	promotedNamespace = "promoted" // also ordered
+	orderedNamespace       = "ordered"
+	promotedNamespace      = "promoted" // also ordered
+	lastWriteWinsNamespace = "last-write-wins"
 )
+
+var simulatedNamespaces = core.Namespaces{ // sorted by name
+	{Name: lastWriteWinsNamespace, Resolver: "last-write-wins", Promote: distrib.PromoteOnDemand},
+	{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand},
+	{Name: promotedNamespace, Ordered: true, Promote: distrib.PromoteAlways},
+}
 
 // simulatedCluster runs the production service, coordinators and peer handler with their default
 // timeouts in a synctest bubble. Clients reach it over gRPC in memory. Its failure detector
@@ -53,7 +62,8 @@ type simulatedCluster struct {
 	ring    *ring.Ring
 	members []*api.Member
 	nodes   map[uint64]*simulatedNode
-	cut     [8][8]atomic.Bool // the links, from and to, that deliver nothing
+	cut     [8][8]atomic.Bool  // the links, from and to, that deliver nothing
+	delay   [8][8]atomic.Int64 // the extra time.Duration of each link between nodes
 
 	prepares, forwards, replyBytes atomic.Int64
 	filter                         atomic.Value // a stepFilter
@@ -81,6 +91,10 @@ type simulatedNode struct {
 	service  *service.Server
 	runtime  *coordinator.Runtime
 	listener *testenv.MemListener
+
+	time        *clockoffset.Monitor
+	clockOffset atomic.Int64    // a time.Duration
+	lastRequest [8]atomic.Int64 // when a request from each node has last arrived, in Unix nanoseconds
 }
 
 // simulate runs test against a new cluster in simulated time.
@@ -106,25 +120,22 @@ func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCl
 
 func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	n := &simulatedNode{cluster: s, id: id, listener: testenv.NewMemListener(bufconn.Listen(64 << 10))}
+	n.time = clockoffset.Trusting(func() time.Time { return time.Now().Add(time.Duration(n.clockOffset.Load())) })
 	watches := watch.NewHub(nil, service.MaxWatches)
 	h := handlertest.Start(s.t, replica.Options{
 		Store: storetest.NewMem(), Node: id, OnChange: watches.Wake, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
 	})
+	h.Clock = hlc.New(n.time.Wall)
 	view := ring.Steady(s.ring)
 	h.View = func() (*ring.View, func()) { return view, func() {} }
 	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.View})
-	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
+	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time})
 	h.StartForwarded = proposer.StartForwarded
 	clusterVersion := func() uint32 { return version.Supported().Max }
 	kv := service.New(service.Options{
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync, ClusterVersion: clusterVersion}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
-		Namespaces: func() core.Namespaces {
-			return core.Namespaces{
-				{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand},
-				{Name: promotedNamespace, Ordered: true, Promote: distrib.PromoteAlways},
-			}
-		},
+		Namespaces: func() core.Namespaces { return simulatedNamespaces }, Time: n.time,
 	})
 	n.handler = h
 	n.service = kv
@@ -151,10 +162,11 @@ func (bubbleClock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
 
 // Ring implements api.ClusterServer.
 func (s *simulatedCluster) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {
-	return &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members, Namespaces: []*api.Namespace{
-		{Name: orderedNamespace, Ordered: true},
-		{Name: promotedNamespace, Ordered: true, Promote: string(distrib.PromoteAlways)},
-	}}, nil
+	r := &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members}
+	for _, ns := range simulatedNamespaces {
+		r.Namespaces = append(r.Namespaces, &api.Namespace{Name: ns.Name, Ordered: ns.Ordered, Promote: string(ns.Promote), Resolver: ns.Resolver})
+	}
+	return r, nil
 }
 
 // owners returns the preference list of key.
@@ -244,11 +256,12 @@ func (n *simulatedNode) call(deadline time.Time, to uint64, done func([]byte, er
 		if from == to {
 			go arrive()
 		} else if !s.cut[from][to].Load() {
-			time.AfterFunc(simulatedHop, arrive)
+			time.AfterFunc(simulatedHop+time.Duration(s.delay[from][to].Load()), arrive)
 		}
 	}
 	timeout := time.AfterFunc(time.Until(deadline), func() { done(nil, fmt.Errorf("node %d: %w", to, context.DeadlineExceeded)) })
 	cross(n.id, to, func() {
+		s.nodes[to].lastRequest[n.id].Store(time.Now().UnixNano())
 		handle(s.nodes[to], func(reply []byte, err error) {
 			s.replyBytes.Add(int64(len(reply)))
 			cross(to, n.id, func() {
@@ -292,13 +305,22 @@ func (n *simulatedNode) StartOperate(deadline time.Time, to uint64, key, operati
 	})
 }
 
-// reach returns the handler of a node. If a link is cut, it fails when ctx ends.
+// reach returns the handler of a node, after the link's delay. If a link is cut, it fails when ctx
+// ends.
 func (n *simulatedNode) reach(ctx context.Context, to uint64) (*handlertest.Node, error) {
 	s := n.cluster
 	if to != n.id && (s.cut[n.id][to].Load() || s.cut[to][n.id].Load()) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
+	if delay := s.delay[n.id][to].Load(); delay > 0 {
+		select {
+		case <-time.After(time.Duration(delay)):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	s.nodes[to].lastRequest[n.id].Store(time.Now().UnixNano())
 	return s.nodes[to].handler, nil
 }
 

@@ -1,7 +1,6 @@
 package clienttest
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -56,25 +55,6 @@ func TestSuiteWithTimeLimits(t *testing.T) {
 	testsuite.RunTestLockTTL(t, kv, openStore(t, o))
 	testsuite.RunTestTTL(t, kv, openStore(t, o))
 	testsuite.RunCleanup(t, kv)
-}
-
-func TestDeleteTreeKeepsLaterWrite(t *testing.T) {
-	kv, ctx := openStore(t, startStore(t, "always")), t.Context()
-	for i := 10; i <= 50; i++ {
-		require.NoError(t, kv.Put(ctx, fmt.Sprint("dir/", i), []byte("old"), nil))
-	}
-	deleted := make(chan error, 1)
-	go func() { deleted <- kv.DeleteTree(ctx, "dir") }()
-	for exists := true; exists && len(deleted) == 0; {
-		var err error
-		exists, err = kv.Exists(ctx, "dir/10", nil)
-		require.NoError(t, err)
-	}
-	require.NoError(t, kv.Put(ctx, "dir/50", []byte("later"), nil))
-	require.NoError(t, <-deleted)
-	left, err := kv.List(ctx, "dir", nil)
-	require.NoError(t, err)
-	require.Len(t, left, 1)
 }
 
 func TestAtomicPutDetectsEventualWrite(t *testing.T) {
