@@ -68,11 +68,11 @@ type Store interface {
 	Backfill(ctx context.Context, prepare func() ([]Op, error)) error
 }
 
-// SyncTwice applies op with two separate fsyncs. The write then survives even if the store drops
+// SyncTwice applies ops with two separate fsyncs. The write then survives even if the store drops
 // its last fsync after a crash.
-func SyncTwice(s Store, op Op) error {
-	if err := s.Apply([]Op{op}, SyncNow); err != nil {
+func SyncTwice(s Store, ops ...Op) error {
+	if err := s.Apply(ops, SyncNow); err != nil {
 		return err
 	}
-	return s.Apply([]Op{op}, SyncNow)
+	return s.Apply(ops, SyncNow)
 }

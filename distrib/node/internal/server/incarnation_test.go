@@ -32,6 +32,45 @@ func startEmpty(t *testing.T, known uint64, now time.Time) *Server {
 	return s
 }
 
+// dyingStore fails all writes after the first few.
+type dyingStore struct {
+	memStore
+	writesLeft *int
+}
+
+func (s dyingStore) Apply(ops []core.Op, sync core.Sync) error {
+	*s.writesLeft--
+	if *s.writesLeft < 0 {
+		return errors.New("crashed")
+	}
+	return s.memStore.Apply(ops, sync)
+}
+
+// TestInterruptedStartKeepsNewStore crashes a node after each write with which it replaces an old
+// copy. The next start must keep the new store, and must still know where the old copy is.
+func TestInterruptedStartKeepsNewStore(t *testing.T) {
+	peer := fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) {
+		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 9, NowMs: time.Now().UnixMilli()}, nil
+	}}
+	start := func(store Store) (*Server, error) {
+		s := New(Options{Self: n1, Store: store, Network: peer, Metadata: downMetadata{cached: twoNodes()}})
+		s.opts.ReplaceStore = func(uint64) (Store, error) { return nil, errors.New("the new store was moved aside") }
+		s.view.Store(newView(twoNodes(), 0))
+		var err error
+		s.stored, err = recovery.Inspect(store)
+		require.NoError(t, err)
+		return s, s.startIncarnation(t.Context())
+	}
+	for writes := range 5 {
+		store := memStore{storetest.NewMem()}
+		require.NoError(t, recovery.MarkLoss(store, &recovery.Loss{StaleIncarnation: 3}))
+		_, _ = start(dyingStore{store, new(writes)}) // may fail
+		s, err := start(store)
+		require.NoError(t, err, "after %d writes", writes)
+		require.Equal(t, &recovery.Loss{StaleIncarnation: 3}, s.Recovery.State().Loss)
+	}
+}
+
 func TestSecondLossSupersedesUnknownFirst(t *testing.T) {
 	first := startEmpty(t, 1, time.Unix(1e9, 0))
 	restart, err := replica.NextIncarnation(first.Store(), 0)

@@ -11,7 +11,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
-	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -268,16 +267,13 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	}
 	m := s.Self()
 	identity := recovery.Identity{ClusterID: s.topology().ClusterID, ID: m.ID, Name: m.Name}
-	if err := recovery.MarkStarted(store, identity, s.Decision.Rebuild, s.opts.Sync); err != nil {
+	if s.actorEpochs, err = recovery.MarkStarted(store, identity, s.Decision.Rebuild, s.opts.Sync, floor); err != nil {
 		return err
 	}
 	if s.Recovery, err = recovery.OpenTracker(store); err != nil {
 		return err
 	}
 	if s.Clock, err = hlc.Open(store, s.Time.Wall); err != nil {
-		return err
-	}
-	if s.actorEpochs, err = replica.NextIncarnation(store, floor); err != nil {
 		return err
 	}
 	m.Incarnation = s.actorEpochs.Incarnation()
@@ -310,6 +306,8 @@ func (s *Server) recordLoss() error {
 	loss := &recovery.Loss{}
 	if s.Decision.MoveAside {
 		loss.StaleIncarnation = s.stored.Incarnation
+	} else if s.stored.Loss != nil { // an interrupted start may have moved an old copy aside
+		loss.StaleIncarnation = s.stored.Loss.StaleIncarnation
 	}
 	return recovery.MarkLoss(s.Store(), loss)
 }

@@ -5,8 +5,7 @@
 //	info := recovery.ClusterInfo{ClusterID: id, ID: 1, Incarnation: last, HasPeers: true}
 //	decision, err := recovery.Decide(stored, "n1", info)
 //	identity := recovery.Identity{ClusterID: id, ID: 1, Name: "n1"}
-//	err = recovery.MarkStarted(store, identity, decision.Rebuild, sync)
-//	epochs, err := replica.NextIncarnation(store, last)
+//	epochs, err := recovery.MarkStarted(store, identity, decision.Rebuild, sync, last)
 //
 // An incarnation numbers one start of a node. The caller asks other nodes for its last incarnation
 // before Decide, and announces the new one afterwards. This is how a node detects that its

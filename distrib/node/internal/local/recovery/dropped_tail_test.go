@@ -13,7 +13,8 @@ import (
 
 func startedStore(t *testing.T, rebuild Rebuild) (*storetest.Mem, *Tracker) {
 	s := storetest.NewMem()
-	require.NoError(t, MarkStarted(s, Identity{ClusterID: "c", ID: 1, Name: "n1"}, rebuild, core.SyncNow))
+	_, err := MarkStarted(s, Identity{ClusterID: "c", ID: 1, Name: "n1"}, rebuild, core.SyncNow, 0)
+	require.NoError(t, err)
 	tracker, err := OpenTracker(s)
 	require.NoError(t, err)
 	return s, tracker

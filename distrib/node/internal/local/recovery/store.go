@@ -122,15 +122,15 @@ func setDurably(s core.Store, key, value []byte) error {
 	return s.Apply([]core.Op{setOp(key, value)}, core.SyncNow)
 }
 
-// MarkStarted atomically and durably records the state that the next start needs if this
-// incarnation crashes. Call it before allocating the incarnation, so that any store with an
-// incarnation also has an identity and a rebuild mode.
+// MarkStarted allocates an incarnation above floor, and durably records the state that the next
+// start needs if this incarnation crashes. It does both atomically, because a store with only an
+// identity would count as an old copy.
 //
 // If the store is new and needs RebuildFromAll, MarkStarted also marks the registers as lost.
-func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync) error {
+func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync, floor uint64) (*replica.ActorEpochs, error) {
 	b, err := json.Marshal(id)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	var synced []byte
 	if sync == core.SyncNow {
@@ -139,15 +139,12 @@ func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync) err
 	ops := []core.Op{setOp(identityKey, b), setOp(cleanKey, nil), setOp(syncedKey, synced), setOp(rebuildKey, rebuild.bytes())}
 	before, err := get(s, identityKey)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if before == nil && rebuild == RebuildFromAll {
 		ops = append(ops, setOp(rejoinEpochKey, epochBytes(lostEpoch)))
 	}
-	if err := s.Apply(ops, core.SyncNow); err != nil {
-		return fmt.Errorf("record the node's start in the store: %w", err)
-	}
-	return nil
+	return replica.NextIncarnation(s, floor, ops...)
 }
 
 // MarkClean durably records a clean shutdown. The timestamp, when, is only informational and must

@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -29,8 +30,8 @@ func LastIncarnation(s core.Store) (uint64, error) {
 }
 
 // NextIncarnation durably increments the incarnation in s and returns the allocator for the new
-// incarnation, which also exceeds floor.
-func NextIncarnation(s core.Store, floor uint64) (*ActorEpochs, error) {
+// incarnation, which also exceeds floor. It applies ops atomically with that change.
+func NextIncarnation(s core.Store, floor uint64, ops ...core.Op) (*ActorEpochs, error) {
 	last, err := LastIncarnation(s)
 	if err != nil {
 		return nil, err
@@ -42,7 +43,8 @@ func NextIncarnation(s core.Store, floor uint64) (*ActorEpochs, error) {
 	if incarnation >= 1<<32 {
 		return nil, fmt.Errorf("incarnation %d is out of range: a node can start at most %d times", incarnation, uint64(1)<<32-1)
 	}
-	if err := core.SyncTwice(s, core.Op{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)}); err != nil {
+	ops = append(slices.Clip(ops), core.Op{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)})
+	if err := core.SyncTwice(s, ops...); err != nil {
 		return nil, fmt.Errorf("store new incarnation: %w", err)
 	}
 	return &ActorEpochs{incarnation: incarnation}, nil

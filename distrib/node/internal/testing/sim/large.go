@@ -132,7 +132,7 @@ func newLargeRun(o LargeOptions) *largeRun {
 		n := w.add()
 		members[i] = n.member()
 		// The nodes begin as after a clean shutdown. Otherwise each would rebuild from the others.
-		mustNot(recovery.MarkStarted(n.store, recovery.Identity{ClusterID: "c", ID: n.id, Name: n.name()}, recovery.RebuildNone, w.sync))
+		must(recovery.MarkStarted(n.store, recovery.Identity{ClusterID: "c", ID: n.id, Name: n.name()}, recovery.RebuildNone, w.sync, 0))
 		mustNot(recovery.MarkClean(n.store, "before the run"))
 	}
 	w.publish(topology.Bootstrap("c", nil, numOwners, nil, members...))

@@ -88,7 +88,8 @@ func TestDroppedTailBesideCorruptRange(t *testing.T) {
 		c := newCluster(t, 3)
 		require.NoError(t, c.start(2).opts.Store.SetLost(lost))
 		store := &salvagedStore{Mem: storetest.NewMem()}
-		require.NoError(t, recovery.MarkStarted(store, recovery.Identity{}, recovery.RebuildNone, core.SyncNow))
+		_, err := recovery.MarkStarted(store, recovery.Identity{}, recovery.RebuildNone, core.SyncNow, 0)
+		require.NoError(t, err)
 		require.NoError(t, recovery.MarkDroppedTail(store))
 		n := c.startOn(1, store)
 		n.opts.Self.Incarnation = 2
