@@ -77,14 +77,8 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	} else if n.meta.store.Joining(n.etcdCandidates(s.View().Topology)) {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
 	}
-	if lost := s.Repairer.LostRanges(); lost > 0 {
-		add(health.RangesLost, "the node may have lost data, and %d ranges have too few other replicas to rebuild from", lost)
-	} else if awaited := s.Repairer.AwaitedOwners(); awaited != "" {
-		add(health.Rebuilding, "waiting for %s, to rebuild from other replicas", awaited)
-	} else if !s.Recovery.State().HasRecords() {
-		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
-	} else if !s.Rebuilt() {
-		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
+	if p, ok := s.RebuildProblem(); ok {
+		list = append(list, p.On(n.cfg.Name))
 	}
 	if s.DroppedTail() {
 		add(health.TailDropped, "the node dropped a torn or damaged WAL tail at its start; writes in it that no other replica has may be lost")

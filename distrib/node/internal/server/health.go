@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 )
 
 // oldHintAge is the age from which hints count as pending without an outage.
@@ -25,6 +26,21 @@ func (s *Server) PendingHintTargets() (ids []uint64) {
 		}
 	}
 	return ids
+}
+
+// RebuildProblem describes the rebuild of this node's replica, if there is one.
+func (s *Server) RebuildProblem() (p health.Problem, ok bool) {
+	switch lost, awaited := s.Repairer.LostRanges(), s.Repairer.AwaitedOwners(); {
+	case lost > 0:
+		return health.New(health.RangesLost, "the node may have lost data, and %d ranges have too few other replicas to rebuild from", lost), true
+	case awaited != "":
+		return health.New(health.Rebuilding, "waiting for %s, to rebuild from other replicas", awaited), true
+	case !s.Recovery.State().HasRecords():
+		return health.New(health.Rebuilding, "rebuilding from other replicas; not serving reads yet"), true
+	case !s.Rebuilt():
+		return health.New(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet"), true
+	}
+	return p, false
 }
 
 // HealthReport is a node's answer to SurveyHealth. NodeHealth is nil if there is no report.

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
@@ -131,8 +131,7 @@ func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
 // sizes returns the size in bytes of each range in p.gains.
 func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 	sizes := make([]int64, len(p.gains))
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(2 * transfer.Concurrency)
+	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, 2*transfer.Concurrency)
 	for i, gain := range p.gains {
 		g.Go(func() (err error) {
 			sizes[i], err = m.sizeOf(ctx, gain)
