@@ -60,13 +60,13 @@ func (w *world) disturbClock(n *node, wrong bool) {
 	if !wrong && w.clocks == arbitraryClocks { // no node serves requests while most clocks are wrong
 		longest *= 3
 	}
-	w.after(w.between(100*time.Millisecond, longest), func() { w.disturbClock(n, !wrong || w.chance(300)) })
+	w.afterHold(w.between(100*time.Millisecond, longest), func() { w.disturbClock(n, !wrong || w.chance(300)) })
 }
 
 // jumpClocks repeatedly moves all clocks forward by more than a minute, until the load ends. That
 // ages Paxos promises and expires register history. The nodes jump within a second of each other.
 func (w *world) jumpClocks() {
-	w.after(w.between(time.Second, 8*time.Second), func() {
+	w.afterHold(w.between(time.Second, 8*time.Second), func() {
 		if w.loadStopped() {
 			return
 		}

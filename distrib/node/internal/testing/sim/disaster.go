@@ -21,9 +21,23 @@ func hasDisaster(seed uint64) bool { return seed%8 == 2 }
 // recoveryTimeout is how long the operator watches a forced recovery before repeating it.
 const recoveryTimeout = 25 * time.Second
 
+// disaster is the state of recoverFromDisaster.
+type disaster struct {
+	intact map[*node]map[string]core.Record // the records of the members that have lost no data
+}
+
+// canHarm allows any further loss, as long as the nodes can find their cluster, a member remains,
+// and the running nodes can tell an old copy.
+func (d *disaster) canHarm(n *node, h harm) bool {
+	w := n.w
+	stays := func(o *node) bool { return o != n && hasNode(w.meta.topology.Members, o) }
+	return h&dataLoss == 0 || (!w.meta.isLost && (h != lostNode || slices.ContainsFunc(w.presentNodes(), stays)) &&
+		!slices.ContainsFunc(w.presentNodes(), func(o *node) bool { return o != n && o.isOldCopy }))
+}
+
 // recoverFromDisaster destroys at least two members of a cluster that has converged. Each of them
 // is gone for good or comes back with an empty disk, and the metadata store may be lost too. An
-// operator then forces a recovery while further nodes crash and pause.
+// operator then forces a recovery while further faults occur, including further losses.
 //
 // A key must survive if one of its owners does, and every key must be usable afterwards.
 func (w *world) recoverFromDisaster() {
@@ -33,28 +47,34 @@ func (w *world) recoverFromDisaster() {
 		members = append(members, w.nodes[m.ID-1])
 	}
 	w.rng.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	w.meta.isLost = w.chance(400)
 	intact := members[:1+w.rng.IntN(len(members)-2)]
-	want, versions := map[string]core.Record{}, map[string]uint64{}
+	if !w.meta.isLost && w.chance(400) {
+		intact = nil
+	}
+	for slices.ContainsFunc(members, func(n *node) bool { return w.now < n.orderedAt }) {
+		w.run(w.now + time.Second)
+	}
+	d, versions := &disaster{intact: map[*node]map[string]core.Record{}}, map[string]uint64{}
+	for _, n := range intact {
+		mustNot(n.store.Apply(nil, core.SyncNow))
+		d.intact[n] = map[string]core.Record{}
+	}
 	for _, key := range w.keys {
 		for _, n := range w.owners(key) {
 			versions[string(key)] = max(versions[string(key)], registerOn(n.store, key).Value.Version)
 			if slices.Contains(intact, n) {
-				want[string(key)] = must(n.data(key))
+				d.intact[n][string(key)] = must(n.data(key))
 			}
 		}
 	}
-	for _, n := range intact {
-		mustNot(n.store.Apply(nil, core.SyncNow))
+	w.destroy(members[len(intact):], len(intact) == 0)
+	w.disaster, w.healing = d, false
+	if w.chance(600) {
+		w.hitRecoveries(map[*node]string{})
 	}
-	for _, n := range members[len(intact):] {
-		w.trace("destroyed", n.id, 0)
-		n.kill(0)
-		n.store, n.cached, n.backups, n.left = n.newStore(), nil, nil, w.chance(600)
-		n.start()
-	}
-	w.meta.isLost = w.chance(500)
-	w.faultKinds = []fault{crash, restart, pause, cutLink}
-	commands := []command{w.forceRecovery}
+	w.faultKinds, w.remedies.mustForce = []fault{crash, restart, pause, cutLink, tornTail}, true
+	commands := []command{w.awaitRecovery}
 	for _, key := range w.keys {
 		commands = append(commands, w.readAfterDisaster(key, versions[string(key)]))
 	}
@@ -62,7 +82,28 @@ func (w *world) recoverFromDisaster() {
 		return
 	}
 	w.stats.Recoveries++
-	w.checkSurvivors(want)
+	for _, n := range intact {
+		w.checkSurvivors(d.intact[n])
+	}
+}
+
+// destroy empties the disks of the nodes, or stops them for good. If keepOne is set, the first
+// always comes back. It may come back with an old copy, if etcd and all running nodes can tell.
+func (w *world) destroy(nodes []*node, keepOne bool) {
+	old := nodes[0].oldCopies()
+	restores := !w.meta.isLost && len(old) > 0 && w.chance(300)
+	for i, n := range nodes {
+		d := disk{store: n.newStore()}
+		if restores && i == 0 {
+			d = old[w.rng.IntN(len(old))]
+		}
+		n.replaceDisk(d, w.upTo(0, time.Millisecond, 2*time.Second))
+		n.left = (restores || w.chance(600)) && (i > 0 || !(restores || keepOne))
+		if n.left {
+			n.suffer(lostNode)
+		}
+		w.trace("destroyed", n.id, 0, n.left, n.isOldCopy)
+	}
 }
 
 // checkSurvivors checks that the owners of each key have the versions that survived a disaster.
@@ -78,20 +119,10 @@ func (w *world) checkSurvivors(want map[string]core.Record) {
 	}
 }
 
-// forceRecovery is kvctl cluster recover.
-func (w *world) forceRecovery(ctx context.Context, p *process) error {
-	if p.View() == nil {
-		return errBroken
-	}
-	q := &api.RecoverRequest{}
-	t := p.View().Topology
-	for _, m := range slices.Concat(t.Members, t.Joining) { // a cached topology may predate the end of a join
-		if w.nodes[m.ID-1].left {
-			q.Lost = append(q.Lost, m.Name)
-		}
-	}
-	if _, err := p.Recover(ctx, q); err != nil {
-		return err
+// awaitRecovery is the wait of kvctl cluster recover. If it fails, the operator starts again.
+func (w *world) awaitRecovery(ctx context.Context, p *process) error {
+	if w.remedies.mustForce {
+		return fmt.Errorf("the recovery has not begun: %w", w.remedies.lastFailure)
 	}
 	for end := w.now + recoveryTimeout; ; {
 		waiting := must(p.Progress(ctx, &api.RecoveryProgressRequest{})).Waiting
@@ -99,6 +130,7 @@ func (w *world) forceRecovery(ctx context.Context, p *process) error {
 			return nil
 		}
 		if w.now > end || sched.Sleep(ctx, scheduler{p}, 500*time.Millisecond) != nil {
+			w.remedies.mustForce = true
 			return fmt.Errorf("the recovery is waiting: %v", waiting)
 		}
 	}

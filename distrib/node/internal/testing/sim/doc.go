@@ -38,8 +38,8 @@
 //     that manages embedded members does not run. It starts with a topology that lists the first
 //     nodes, so no node creates a cluster. Later nodes register themselves.
 //   - Gossip and its failure detector; see gossip.go.
-//   - The administrative RPCs, except for backups, restores and forced recovery. The operator
-//     writes plans to the metadata store directly.
+//   - The administrative RPCs, except for backups, restores and the remedies after faults. The
+//     operator writes other plans to the metadata store directly.
 //
 // # Workloads
 //
@@ -65,7 +65,8 @@
 //     separates them.
 //   - In every third seed, a client scans the ring; see scan.go.
 //   - Every sixth seed makes backups and restores the last into a second cluster; see backup.go.
-//   - Every eighth seed ends with a forced recovery; see disaster.go.
+//   - An operator replaces lost machines, and forces a recovery if a node asks for one; see
+//     remedy.go. Every eighth seed ends with the loss of several nodes; see disaster.go.
 //
 // # Modeled faults
 //
@@ -77,6 +78,11 @@
 //   - A crash destroys a node's last fsync, and may tear the last writes of other nodes.
 //   - A node crashes after any synced call of its store, with or without a dropped tail, also while
 //     it starts, rebuilds or heals; see crash_sites.go.
+//   - A machine is lost for good. Its successor may take its name or its address. A node restarts
+//     at another address, or with a wrong name.
+//   - Any fault can hit a node that is starting, rebuilding or healing, but only one node at a time
+//     loses data; see harm.go. In every fourth seed, faults repeat on one node while etcd or its
+//     peers are down; see repeated_faults.go.
 //   - A node's disk hangs, so that the syncs of replicated writes do not finish.
 //   - A paused node handles all queued events when it resumes.
 //   - Clocks drift and are slightly off. One or several may be wrong by up to a year; see
@@ -96,6 +102,9 @@
 //     untrusted. The fences and the clock's ceiling cover all values that were used; see disk.go.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
+//   - While faults last, a key is served if a majority of its owners is sound; see availability.go.
+//   - A node's incarnation increases, and only an old copy of a store is moved aside; see harm.go.
+//   - The report of a forced recovery names the destroyed nodes and ranges; see report.go.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.
 //   - With reaping, every key that is dead at the end disappears from all nodes, register included.
 //   - At the end, the records have every acknowledged linearizable write, before any read repair.

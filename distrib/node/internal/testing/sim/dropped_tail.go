@@ -18,7 +18,9 @@ func (w *world) damageTail(n *node, duration time.Duration) {
 	for _, o := range w.presentNodes() {
 		if w.canInject(crash, o) && w.chance(share) {
 			w.crashNode(o, 0, duration)
-			o.store.DroppedTail = w.chance(500)
+			if w.chance(500) {
+				o.tearWrite()
+			}
 		}
 	}
 }
@@ -31,13 +33,12 @@ func (w *world) dropTail(n *node, duration time.Duration) {
 	w.history.recordLosses(n, diskLoss, n.store, damaged)
 	n.store = damaged
 	n.checkCrash(p, before)
-	w.after(duration, n.start)
+	n.suffer(lostTail)
+	w.afterHold(duration, n.start)
 }
 
-// canDropTail reports whether the cluster must recover by itself if n drops a tail.
-func (w *world) canDropTail(n *node) bool {
-	return !w.loadEnded && !slices.ContainsFunc(w.presentNodes(), func(o *node) bool { return o != n && !o.healthy() })
-}
+// canDropTail reports whether the cluster must recover if n drops a tail.
+func (w *world) canDropTail(n *node) bool { return !w.loadEnded && w.canHarm(n, lostTail) }
 
 // maybeDamageTail is called after an fsync of replicated writes. It sometimes damages them just
 // after the node has acknowledged them, when they matter most.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -13,19 +14,56 @@ type gossip struct {
 	state    core.NodeState            // the latest argument of SetState
 	spread   core.NodeState            // the state that the other nodes can see
 	heard    map[uint64]core.NodeState // the last state seen of each peer
+	// Gossip probes only the peers that it has met. It judges the others by failed requests.
+	met      map[uint64]bool
+	failures map[uint64]failures
 }
 
-func (g *gossip) Addr() string              { return g.p.n.name() }
+// failures counts the consecutive failed requests to a peer, as package gossip does.
+type failures struct {
+	count   int
+	refused bool // all of them were refused
+	last    time.Duration
+}
+
+func (g *gossip) Addr() string              { return g.p.n.addr }
 func (g *gossip) Join([]string) error       { return nil }
 func (g *gossip) Leave(time.Duration) error { return nil }
-func (g *gossip) Observe(uint64, error)     {}
 func (g *gossip) Prune(func(uint64) bool)   {}
+
+func (g *gossip) Observe(id uint64, err error) {
+	f := g.failures[id]
+	switch {
+	case g.met[id]:
+	case err == nil, errors.Is(err, core.ErrOverloaded):
+		delete(g.failures, id)
+	default:
+		g.failures[id] = failures{f.count + 1, errors.Is(err, core.ErrRefused) && (f.refused || f.count == 0), g.p.w.now}
+	}
+}
 
 func (g *gossip) Liveness(id uint64) core.Liveness {
 	if g.heard[id].Slow {
-		return max(core.Suspect, g.p.n.peerStatus[id])
+		return max(core.Suspect, g.status(id))
 	}
-	return g.p.n.peerStatus[id]
+	return g.status(id)
+}
+
+func (g *gossip) status(id uint64) core.Liveness {
+	if g.met[id] {
+		return g.p.n.peerStatus[id]
+	}
+	if f := g.failures[id]; (f.refused || f.count >= 5) && g.p.w.now < f.last+3*time.Second && id != g.p.n.id {
+		return core.Down
+	}
+	return core.Up
+}
+
+// meet makes gossip probe a peer from now on, if that peer can be reached.
+func (g *gossip) meet(o *node) {
+	if o.process != nil && g.p.n.reaches(o) {
+		g.met[o.id] = true
+	}
 }
 
 func (g *gossip) SetState(s core.NodeState) {
@@ -40,10 +78,10 @@ func (g *gossip) Members() (list []core.Peer) {
 	list = make([]core.Peer, 0, len(w.nodes))
 	for _, n := range w.nodes {
 		if q := n.process; q != nil && n != self && !q.paused && !w.cut[n.id][self.id] && q.gossip.spread.Incarnation > 0 {
-			g.heard[n.id] = q.gossip.spread
+			g.heard[n.id], g.met[n.id] = q.gossip.spread, true
 		}
 		if state, ok := g.heard[n.id]; ok {
-			list = append(list, core.Peer{Node: n.id, Addr: n.name(), State: state, PeerStatus: core.PeerStatus{Liveness: g.Liveness(n.id)}})
+			list = append(list, core.Peer{Node: n.id, Addr: n.addr, State: state, PeerStatus: core.PeerStatus{Liveness: g.Liveness(n.id)}})
 		}
 	}
 	return list
@@ -58,6 +96,9 @@ func (w *world) updatePeerStatus(n, of *node) {
 		status := core.Up
 		if p := of.process; p == nil || p.paused || w.cut[n.id][of.id] || w.cut[of.id][n.id] {
 			status = []core.Liveness{core.Suspect, core.Down, core.Down}[w.rng.IntN(3)]
+		}
+		if n.process != nil {
+			n.process.gossip.meet(of)
 		}
 		n.setPeerStatus(of.id, status)
 		if status == core.Suspect {

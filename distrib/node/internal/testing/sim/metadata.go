@@ -14,11 +14,13 @@ import (
 // metadata is the simulated metadata store. It has outages, and nodes learn of its changes after a
 // delay.
 type metadata struct {
-	topology *core.Topology // the latest topology
-	revision int64
-	view     *ring.View // the view of that topology
-	down     bool
-	isLost   bool // it stays down until a forced recovery replaces it
+	topology  *core.Topology // the latest topology
+	revision  int64
+	view      *ring.View // the view of that topology
+	down      bool
+	downUntil time.Duration
+	recovered *ring.Ring // the ring that served reads when the last forced recovery began
+	isLost    bool       // it stays down until a forced recovery replaces it
 }
 
 func (m *metadata) available() bool { return !m.down && !m.isLost }
@@ -91,7 +93,7 @@ func (m *metaClient) Recreate(_ context.Context, t *core.Topology) (int64, error
 		return 0, core.ErrMetaDown
 	}
 	w.meta.isLost, m.stale = false, nil
-	w.publish(t)
+	w.publishFromNode(t)
 	m.cache(w.meta)
 	return w.meta.revision, nil
 }
@@ -150,7 +152,7 @@ func (m *metaClient) Update(ctx context.Context, t *core.Topology, revision int6
 			w.healing && !w.reapsAgain && topology.IsReaping(t) && !topology.IsReaping(now):
 			return errors.New("the operator forbids this change")
 		}
-		w.publish(t)
+		w.publishFromNode(t)
 		return nil
 	})
 	return got.revision, err

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -144,12 +142,12 @@ type network struct{ p *process }
 func callMembership[Q, A any](ctx context.Context, p *process, addr, label string, r Q,
 	method func(*server.Server, context.Context, Q) (A, error)) (A, error) {
 	return await(ctx, p, func(deadline time.Time, done func(A, error)) {
-		to, err := strconv.ParseUint(strings.TrimPrefix(addr, "n"), 10, 64)
-		if err != nil {
+		to := p.w.hosts[addr]
+		if to == nil {
 			typed(done)(nil, core.ErrUnreachable)
 			return
 		}
-		p.deliver(deadline, to, label, 1, func(q *process, reply func(any, error)) { reply(method(q.Server, context.Background(), r)) }, typed(done))
+		p.deliver(deadline, to.id, label, 1, func(q *process, reply func(any, error)) { reply(method(q.Server, context.Background(), r)) }, typed(done))
 	})
 }
 
@@ -159,11 +157,15 @@ func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*
 }
 
 func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {
-	return callMembership(ctx, n.p, addr, "stage", r, (*server.Server).Stage)
+	response, err := callMembership(ctx, n.p, addr, "stage", r, (*server.Server).Stage)
+	if err != nil && !n.p.w.nodes[r.Callee-1].left {
+		n.p.unanswered++
+	}
+	return response, err
 }
 
 func (n network) StartGossip(_ []string, onChange func()) (server.Gossip, error) {
-	n.p.gossip = gossip{p: n.p, onChange: onChange, heard: map[uint64]core.NodeState{}}
+	n.p.gossip = gossip{p: n.p, onChange: onChange, heard: map[uint64]core.NodeState{}, met: map[uint64]bool{}, failures: map[uint64]failures{}}
 	return &n.p.gossip, nil
 }
 

@@ -17,6 +17,21 @@ type command func(ctx context.Context, p *process) error
 // callNode runs a command on n, and passes its result to done. If the process dies first, or is not
 // serving, the result is errBroken.
 func (w *world) callNode(n *node, call command, done func(error)) {
+	w.callProcess(n, whenStarted(call), done)
+}
+
+// whenStarted makes a command fail on a starting node, which serves only a forced recovery.
+func whenStarted(call command) command {
+	return func(ctx context.Context, p *process) error {
+		if p.n.process != p {
+			return errBroken
+		}
+		return call(ctx, p)
+	}
+}
+
+// callProcess is like callNode, but also calls a node that is starting.
+func (w *world) callProcess(n *node, call command, done func(error)) {
 	p, ended := n.running, false
 	end := func(err error) {
 		if !ended {
@@ -42,7 +57,7 @@ func (w *world) callNode(n *node, call command, done func(error)) {
 			ctx, cancel := scheduler{p}.WithTimeout(context.Background(), commandTimeout)
 			defer cancel()
 			err := errBroken
-			if !p.stopping && (n.process == p || w.meta.isLost) { // a starting node serves only a forced recovery
+			if !p.stopping {
 				p.handlers.Add(1) // a clean shutdown waits for the call
 				err = call(ctx, p)
 				p.handlers.Done()

@@ -123,6 +123,12 @@ func Run(o Options) *Result {
 		w.startStaleReaders()
 	}
 	w.injectFaults()
+	w.expectFaults()
+	w.attend()
+	w.checkAvailability(w.addClient())
+	if hasRepeatedFaults(o.Seed) {
+		w.repeatFaults()
+	}
 	if hasManyNodes(o.Seed) && o.Seed%16 != 4 {
 		w.injectLongFault()
 	}
@@ -149,7 +155,9 @@ func Run(o Options) *Result {
 		w.operatorLoop()
 	}
 	w.run(w.now + w.loadDuration)
+	w.awaitTrial()
 	w.injectLastFault()
+	w.awaitTrial()
 	w.heal()
 	w.run(max(w.now, w.lastAttemptAt))
 	w.awaitQuiescence()
@@ -270,6 +278,9 @@ func newWorld(o Options) *world {
 		w.faultKinds, w.changes, w.loadDuration = []fault{wrongStatus}, false, 4*time.Second
 		w.maxFaultTime, w.maxWatchLag, w.lateRate, w.lossRate = 500*time.Millisecond, 50*time.Millisecond, 0, 0
 		w.coldKeys, w.refuseRate, clients, keys = 5, 0, 0, 1
+	}
+	if hasRepeatedFaults(o.Seed) {
+		w.configureRepeatedFaults()
 	}
 	if hasMinorityWrites(o.Seed) {
 		w.coldKeys = 4

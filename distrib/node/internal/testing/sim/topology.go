@@ -30,7 +30,7 @@ func (w *world) bootstrap(members int) {
 }
 
 func (n *node) member() core.Member {
-	m := core.Member{ID: n.id, Name: n.name(), Addr: n.name(), Weight: weight}
+	m := core.Member{ID: n.id, Name: n.name(), Addr: n.addr, Weight: weight}
 	if n.w.requestCost > 0 {
 		m.Weight = 1
 	}
@@ -46,7 +46,7 @@ func (w *world) operatorLoop() {
 		if w.loadStopped() {
 			return
 		}
-		if !w.meta.down {
+		if !w.meta.down && w.lostMachine() == nil {
 			w.plan()
 		}
 		w.operatorLoop()

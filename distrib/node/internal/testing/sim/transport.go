@@ -22,7 +22,7 @@ func (t transport) send(deadline time.Time, to uint64, label string, copies int,
 	p := t.p
 	epoch, replyEpoch := p.OldestEpoch(), uint64(0)
 	// A stream belongs to a process that was serving when the request was sent.
-	open := p.w.nodes[to-1].process != nil
+	open := p.w.nodes[to-1].process != nil && p.knowsAddr(to)
 	p.deliver(deadline, to, label, copies, func(q *process, reply func(any, error)) {
 		if !open || !q.serving {
 			reply(nil, errNotServing(open && copies > 1))
@@ -74,7 +74,7 @@ func (t transport) StartClock(deadline time.Time, to uint64, done func(core.Cloc
 	sent := w.now
 	var facts probe
 	p.deliver(deadline, to, "clock", 1, func(q *process, reply func(any, error)) {
-		if !q.serving {
+		if !q.serving || !p.knowsAddr(to) {
 			reply(nil, core.ErrUnreachable)
 			return
 		}

@@ -47,6 +47,13 @@ type world struct {
 	backup      *backupRun // nil until one has finished
 	lastFailure error      // of an operator's command
 
+	trial     *trial // the check of availability that is in progress, or nil
+	remedies  remedies
+	disaster  *disaster        // nil until the first nodes are destroyed
+	harmsDone int              // see harm.go
+	hosts     map[string]*node // by address
+	freeAddrs []string         // the addresses that nodes have given up
+
 	burst       burst
 	wrongNode   *node // the node with the wrong clock, if there is only one
 	goodOffsets *span // see goodRange

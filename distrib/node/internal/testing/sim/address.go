@@ -1,0 +1,45 @@
+package sim
+
+import (
+	"slices"
+	"strconv"
+	"time"
+)
+
+// setAddr makes the node listen at addr, and frees its old address.
+func (n *node) setAddr(addr string) {
+	if n.w.hosts == nil {
+		n.w.hosts = map[string]*node{}
+	}
+	delete(n.w.hosts, n.addr)
+	n.addr, n.w.hosts[addr] = addr, n
+}
+
+// takeAddr returns a new address, or more often the last one that another node has given up.
+func (w *world) takeAddr() string {
+	last := len(w.freeAddrs) - 1
+	if last < 0 || w.chance(300) {
+		return "host" + strconv.FormatUint(w.scheduled, 10)
+	}
+	w.count("operator", "a node takes a used address")
+	addr := w.freeAddrs[last]
+	w.freeAddrs = slices.Delete(w.freeAddrs, last, last+1)
+	return addr
+}
+
+// moveNode restarts a node at another address.
+func (w *world) moveNode(n *node, downtime time.Duration) {
+	w.crashNode(n, n.store.Unsynced(), downtime)
+	old := n.addr
+	n.setAddr(w.takeAddr())
+	w.freeAddrs = append(w.freeAddrs, old)
+}
+
+// knowsAddr reports whether p would dial the current address of a node.
+func (p *process) knowsAddr(id uint64) bool {
+	if p.w.freeAddrs == nil { // no node has moved
+		return true
+	}
+	addr, _ := p.AddrOf(id)
+	return addr == p.w.nodes[id-1].addr
+}

@@ -1,0 +1,58 @@
+package sim
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// TestPlantedOutages pairs each excuse for an unavailable key with a case just outside it. The
+// owner c is dead in all of them, so the key needs both a and b.
+func TestPlantedOutages(t *testing.T) {
+	const excused, served, reported = "excused", "served", "reported"
+	others := func(s *script) []*node {
+		return slices.DeleteFunc(slices.Clone(s.nodes), func(n *node) bool { return slices.Contains(s.owners(s.key), n) })
+	}
+	for _, test := range []struct {
+		name, want string
+		sync       core.Sync
+		run        func(s *script)
+	}{
+		{"power cut tears a write", excused, core.SyncNow, func(s *script) { s.injectFor(tornTail, s.b, time.Second) }},
+		{"kill is mistaken for a power cut", reported, core.SyncNow, func(s *script) {
+			s.injectFor(restart, s.b, time.Second)
+			s.b.store.DroppedTail = true
+		}},
+		{"crash leaves a range without another owner", excused, core.SyncSoon, func(s *script) {
+			s.injectFor(crash, others(s)[0], forever)
+			s.injectFor(crash, s.b, time.Second)
+		}},
+		{"the same crash under the default sync", served, core.SyncNow, func(s *script) {
+			s.injectFor(crash, others(s)[0], forever)
+			s.injectFor(crash, s.b, time.Second)
+		}},
+		{"crash leaves each range another owner", served, core.SyncSoon, func(s *script) { s.injectFor(crash, s.b, time.Second) }},
+		{"half of the clocks are wrong", excused, core.SyncNow, func(s *script) {
+			for _, n := range others(s) {
+				n.setClockOffset(time.Hour)
+			}
+		}},
+		{"one clock is wrong", served, core.SyncNow, func(s *script) { others(s)[0].setClockOffset(time.Hour) }},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := newScript(t, test.sync)
+			s.clocks, s.modes[string(s.key)] = arbitraryClocks, mixed
+			s.injectFor(crash, s.c, forever)
+			test.run(s)
+			s.run(s.now + 5*time.Second)
+			s.startTrial(s.addClient(), s.key, s.a, func() {})
+			s.awaitTrial()
+			require.Equal(t, test.want == served, s.coverage[Situation{"availability", "served"}] > 0)
+			require.Equal(t, test.want == reported, len(s.history.violations) > 0, s.history.violations)
+		})
+	}
+}

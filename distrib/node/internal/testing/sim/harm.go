@@ -1,0 +1,189 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+)
+
+// This file keeps the simulator's own account of what it has done to each disk. That account
+// decides which faults the cluster must tolerate, which keys it must serve, and what a node may
+// report. A node's own state only shows when a harm has ended.
+
+// harm is a set of reasons why a node's replica is incomplete.
+type harm uint8
+
+const (
+	unbuilt   harm = 1 << iota // the node is new
+	tornWrite                  // a power cut has torn a write, which loses nothing
+	lostTail                   // the last fsync is gone
+	corrupted
+	lostStore // the directory was wiped, or replaced with an old copy
+	lostNode  // the machine is gone for good
+
+	dataLoss = lostTail | corrupted | lostStore | lostNode
+)
+
+// account is the simulator's record of one node.
+type account struct {
+	harms harm
+	// lossAccepted means that a forced recovery has begun since the node lost its store.
+	lossAccepted bool
+
+	used      uint64 // the incarnation of the last start that finished
+	allocated uint64 // the incarnation in the store, as of the last call of noteIncarnation
+	highest   uint64 // the highest value of allocated
+	// orderedAt is the time from which a clock gives a new store a higher incarnation.
+	orderedAt time.Duration
+	isOldCopy bool // the store is a copy from before a later start
+}
+
+// harm returns the harms from which the node has not recovered.
+func (n *node) harm() harm {
+	switch p := n.process; {
+	case n.left && !n.w.isListed(n):
+		n.harms = 0
+	case p != nil && p.Rebuilt() && n.corruption == nil && !p.Repairer.StorageHealth().Damaged:
+		n.harms = 0
+	}
+	return n.harms
+}
+
+// suffer records a harm. The caller must already have stopped the node or damaged its store.
+func (n *node) suffer(h harm) {
+	n.harms |= h
+	n.w.harmsDone++
+	if d := n.w.disaster; d != nil && h&dataLoss != 0 {
+		delete(d.intact, n)
+	}
+	n.lossAccepted = n.lossAccepted && h&lostStore == 0
+}
+
+// isListed reports whether the latest topology has n as a member or as a joining node.
+func (w *world) isListed(n *node) bool {
+	return hasNode(w.meta.topology.Members, n) || hasNode(w.meta.topology.Joining, n)
+}
+
+func hasNode(list []core.Member, n *node) bool {
+	return slices.ContainsFunc(list, func(m core.Member) bool { return m.ID == n.id })
+}
+
+// canHarm reports whether the cluster must tolerate h on n without losing a quorum write. The node
+// may be in any state, and the others may be down. Only one node at a time loses data. Corruption
+// does not meet a torn write, because the operator would have to accept a loss.
+func (w *world) canHarm(n *node, h harm) bool {
+	t := w.meta.topology
+	if w.disaster != nil {
+		return w.disaster.canHarm(n, h)
+	}
+	for _, o := range w.nodes {
+		switch other := o.harm(); {
+		case o == n:
+		case h == tornWrite:
+			if other&corrupted != 0 {
+				return false
+			}
+		case other&dataLoss != 0, h == corrupted && other&tornWrite != 0,
+			other&unbuilt != 0 && hasNode(t.Members, o),
+			o.removedAt != 0 && !o.left && !o.healthy():
+			return false
+		}
+	}
+	return h == tornWrite || len(t.Members) >= numOwners
+}
+
+// tearWrite makes a node that has just lost power find a torn write at its next start.
+func (n *node) tearWrite() {
+	if n.w.canHarm(n, tornWrite) {
+		n.store.DroppedTail = true
+		n.suffer(tornWrite)
+	}
+}
+
+// replaceDisk stops the node, and gives it another directory.
+func (n *node) replaceDisk(d disk, downtime time.Duration) {
+	n.w.history.onDiskLoss(n)
+	n.w.crashNode(n, n.store.Unsynced(), downtime)
+	n.setStore(d.store.Crash(0))
+	n.cached = d.cached
+	n.isOldCopy = must(replica.LastIncarnation(d.store)) > 0
+	n.hasOldData = n.isOldCopy
+	n.suffer(lostStore)
+}
+
+// oldCopies returns the backups that etcd and each other node know to be old. A node cannot detect
+// any other copy while those that know better are down.
+func (n *node) oldCopies() []disk {
+	known := n.knownIncarnation()
+	return slices.DeleteFunc(slices.Clone(n.backups), func(d disk) bool { return must(replica.LastIncarnation(d.store)) >= known })
+}
+
+// knownIncarnation returns the highest incarnation of n that etcd and all other nodes know of.
+func (n *node) knownIncarnation() uint64 {
+	recordedIn := func(t *core.Topology) uint64 {
+		if t != nil {
+			for _, m := range slices.Concat(t.Members, t.Joining) {
+				if m.ID == n.id {
+					return m.Incarnation
+				}
+			}
+		}
+		return 0
+	}
+	known := recordedIn(n.w.meta.topology)
+	for _, o := range n.w.presentNodes() {
+		if o != n {
+			known = min(known, max(recordedIn(o.cached), must(recovery.PeerIncarnation(o.store, n.id))))
+		}
+	}
+	return known
+}
+
+// noteIncarnation follows the incarnation in the node's store. A node that has lost its store takes
+// the time in seconds, from clocks that may differ by two seconds. Each start adds one.
+func (n *node) noteIncarnation() {
+	stored := must(replica.LastIncarnation(n.store))
+	if stored != n.allocated && stored != 0 {
+		if n.harms&(unbuilt|corrupted|lostStore) != 0 {
+			n.orderedAt = max(n.orderedAt, n.w.now+3*time.Second)
+		}
+		n.orderedAt += time.Second
+	}
+	n.allocated, n.highest = stored, max(n.highest, stored)
+}
+
+// canOrderLoss reports whether a new store of n must get a higher incarnation than all earlier
+// ones. Either every node that it could ask knows the last one, or most clocks are right and have
+// passed it.
+func (n *node) canOrderLoss() bool {
+	n.noteIncarnation()
+	return n.highest <= n.knownIncarnation() || (n.w.clocks != arbitraryClocks && n.w.now >= n.orderedAt)
+}
+
+// checkStart checks the incarnation and the store of a process that has finished its startup.
+func (p *process) checkStart() {
+	n, self := p.n, p.Self()
+	if self.Incarnation <= n.used {
+		p.w.history.violation(p.w, "%s has started incarnation %d after incarnation %d", n.name(), self.Incarnation, n.used)
+	}
+	if n.isOldCopy && (n.harms&corrupted == 0 || !p.Decision.Lost) { // corruption may have erased the copy
+		p.w.history.violation(p.w, "%s has started from an old copy of its store", n.name())
+	}
+	if self.Name != n.name() || self.ID != n.id {
+		p.w.history.violation(p.w, "%s has started as node %d with the name %s", n.name(), self.ID, self.Name)
+	}
+	n.used, n.isOldCopy = self.Incarnation, false
+	n.noteIncarnation()
+}
+
+// moveStoreAside replaces a store that the node has found to be stale.
+func (n *node) moveStoreAside() {
+	if !n.isOldCopy {
+		n.w.history.violation(n.w, "%s has moved its current store aside", n.name())
+	}
+	n.aside, n.isOldCopy = n.store, false
+	n.setStore(n.newStore())
+}

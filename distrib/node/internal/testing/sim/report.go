@@ -1,0 +1,84 @@
+package sim
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// forceRecovery is kvctl cluster recover, without its wait for the end.
+func (w *world) forceRecovery(ctx context.Context, p *process) error {
+	if p.View() == nil {
+		return errBroken
+	}
+	q, t := &api.RecoverRequest{}, w.meta.topology
+	if w.meta.isLost { // a cached topology may predate the end of a join
+		t = p.View().Topology
+	}
+	for _, m := range slices.Concat(t.Members, t.Joining) {
+		if w.nodes[m.ID-1].left {
+			q.Lost = append(q.Lost, m.Name)
+		}
+	}
+	harmsDone, wasStarting, before := w.harmsDone, p.n.process == nil, map[*node]account{}
+	for _, n := range w.nodes {
+		n.harm()
+		before[n] = n.account
+	}
+	w.remedies.forcing = true
+	report, err := p.Recover(ctx, q)
+	if report.GetNeeded() && w.harmsDone == harmsDone {
+		w.count("operator", "a recovery is forced")
+		if wasStarting {
+			w.count("operator", "a recovery is forced through a starting node")
+		}
+		w.checkReport(report, q.Lost, before)
+	}
+	if err == nil && w.harmsDone == harmsDone {
+		w.remedies.mustForce = false
+	}
+	return err
+}
+
+// checkReport compares the report of a forced recovery with the harms of the nodes. A node may have
+// recovered during the call, so the report must have the harms that remain, and may have those from
+// before.
+func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*node]account) {
+	isEmptied := func(n *node) bool {
+		return n.harm()&^tornWrite == lostStore && !before[n].lossAccepted && (n.process == nil || !n.process.Recovery.State().HasRegisters())
+	}
+	if !slices.Equal(slices.Sorted(slices.Values(r.Removed)), slices.Sorted(slices.Values(lost))) {
+		w.history.violation(w, "a forced recovery reports %v as removed, but %v are lost", r.Removed, lost)
+	}
+	for _, n := range w.presentNodes() {
+		if named := slices.Contains(r.Emptied, n.name()); (isEmptied(n) && !named) || (named && before[n].harms&(lostStore|corrupted) == 0) {
+			w.history.violation(w, "a forced recovery reports %v as emptied, which is wrong about %s", r.Emptied, n.name())
+		}
+	}
+	for _, g := range w.meta.recovered.Segments() {
+		destroyed, harmed := 0, 0
+		var intact []string
+		for _, id := range g.Nodes {
+			n := w.nodes[id-1]
+			if n.left || isEmptied(n) {
+				destroyed++
+			}
+			if n.left || before[n].harms != 0 {
+				harmed++
+			} else {
+				intact = append(intact, n.name())
+			}
+		}
+		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool { return g.First.Hi <= a.First && a.Last <= g.Last.Hi })
+		switch half := len(g.Nodes) / 2; {
+		case i < 0 && destroyed > half, i >= 0 && harmed <= half:
+			w.history.violation(w, "a forced recovery reports %d ranges, which is wrong about a range of %v with %d destroyed and %d harmed owners",
+				len(r.Ranges), g.Nodes, destroyed, harmed)
+			return
+		case i >= 0 && slices.ContainsFunc(intact, func(name string) bool { return !slices.Contains(r.Ranges[i].Survivors, name) }):
+			w.history.violation(w, "a forced recovery reports the survivors %v for a range that %v have", r.Ranges[i].Survivors, intact)
+			return
+		}
+	}
+}
