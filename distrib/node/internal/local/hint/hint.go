@@ -146,7 +146,9 @@ func (h *Hints) Reload(unguarded core.Store) error {
 		defer h.unref(t)
 		t.AwaitWrites()
 		bytes := int64(0)
-		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target), SkipUndecodable: func([]byte) {}})
+		// An undecodable hint must count, so that a drain finds it and its range is repaired.
+		count := func(storeKey []byte) { bytes += int64(len(storeKey)) }
+		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target), SkipUndecodable: count})
 		if err := stored.Scan(0, math.MaxUint64, func(key []byte, head core.Head) error {
 			bytes += t.SizeOf(key, head)
 			return nil

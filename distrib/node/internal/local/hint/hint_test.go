@@ -358,3 +358,14 @@ func TestDamagedKeyDelaysOnlyItsHint(t *testing.T) {
 	require.Equal(t, 2*drainKeys-1, sent)
 	require.Equal(t, map[string]string{"7": "v"}, drain(t, h, 3))
 }
+
+// An undecodable hint stays in the backlog, because only a drain would report it.
+func TestReloadCountsUndecodableHint(t *testing.T) {
+	store := storetest.NewMem()
+	h := open(t, store, 0)
+	put(t, h, 3, "k", "v")
+	head := core.HeadKey(core.HintPrefix(3), ring.TokenOf([]byte("k")).Hi, []byte("k"))
+	require.NoError(t, store.Apply([]core.Op{{Key: head, Value: []byte("garbage")}}, core.SyncLater))
+	require.NoError(t, h.Reload(store))
+	require.Len(t, h.Backlogs(), 1)
+}
