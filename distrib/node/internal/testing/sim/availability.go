@@ -186,7 +186,7 @@ func (t *trial) isWitness(id uint64) bool {
 // may be starting. A crash that only loses unsynced writes leaves a node sound.
 func (p *process) isSound() bool {
 	n := p.n
-	return !p.dead && !p.paused && !p.stopping && n.harm() == 0 && n.removedAt == 0 && p.w.now >= n.hungUntil && n.hasRightClock()
+	return !p.dead && !p.paused && !p.stopping && n.harm() == 0 && n.removedAt == 0 && p.w.now >= n.hungUntil && n.space == ampleSpace && n.hasRightClock()
 }
 
 func (n *node) hasRightClock() bool {

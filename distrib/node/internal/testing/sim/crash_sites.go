@@ -20,7 +20,8 @@ import (
 // The store therefore offers a crash after every call that makes something durable:
 //
 //  1. The call stack identifies the site. Its chance grows with the mean time between its visits in
-//     this run, and faster than that time, because most runs never reach a rare site.
+//     this run, and faster than that time, because most runs never reach a rare site. Some sites
+//     belong to the end of a recovery, so a first visit may crash even while the cluster settles.
 //  2. The node crashes at once, or just before its next sync. By then it may have acted on the
 //     write, which a dropped tail can still destroy.
 //  3. A panic unwinds the event or the task. The store ignores the calls of deferred functions.
@@ -29,17 +30,6 @@ import (
 // syncStacks is the group of Coverage that counts the crashes for each call stack. A stack has one
 // line per frame of production code, innermost first; see describeStack.
 const syncStacks = "crash after a sync"
-
-// chooseStorageFaults adds the faults of this file to a scenario.
-func (w *world) chooseStorageFaults() {
-	w.syncVisits = map[string]int{}
-	if len(w.clients) > 0 { // otherwise the seed has only cold keys, and must have no repairs
-		w.syncCrashScale = []time.Duration{0, 0, 5 * time.Second, 20 * time.Second}[w.rng.IntN(4)]
-	}
-	if w.digestLeafBytes != 0 && w.chance(500) { // the recheck then takes a step at every tick
-		w.repairInterval = time.Minute
-	}
-}
 
 // stackNames caches the results of describeStack for all runs.
 var stackNames sync.Map
@@ -86,15 +76,15 @@ func (n *node) offerCrash() {
 	stack := currentStack()
 	w.syncVisits[stack]++
 	w.expect(syncStacks, stack)
-	if w.healing || w.syncCrashScale == 0 {
+	if w.syncCrashScale == 0 || (w.healing && (!w.settling || w.syncVisits[stack] > 1)) {
 		return
 	}
 	rarity := float64(w.now) / float64(w.syncVisits[stack]) / float64(w.syncCrashScale)
-	if w.rng.Float64() >= min(0.5, rarity*math.Sqrt(rarity)) {
+	if w.rng.Float64() >= min(0.3, rarity*math.Sqrt(rarity)) { // leaves a chance to the next syncs
 		return
 	}
 	p.crashSite = stack
-	if w.chance(600) {
+	if w.healing || w.chance(600) {
 		p.crashNow()
 	}
 }
@@ -153,7 +143,10 @@ func (s store) write(synced bool, change func() error) error {
 	if synced {
 		s.n.beforeSync()
 	}
+	wasFull := s.Full // only for the node's own writes
+	s.Full = s.n.space == noSpace
 	err := change()
+	s.Full = wasFull
 	p.impaired = p.impaired || err != nil || (p.Repairer != nil && p.Repairer.StorageHealth().Damaged)
 	if synced && err == nil {
 		s.n.offerCrash()

@@ -7,7 +7,6 @@ import (
 	"go/token"
 	"go/types"
 	"io/fs"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,7 +19,6 @@ import (
 var unreachedSites = map[string]string{
 	"certs/create.go: writeNew calls Sync":               "it syncs a file",
 	"node/storage_health.go: syncScratchFile calls Sync": "it syncs a file",
-	"node/redis_flush.go: AnnounceFlush calls Apply":     "it is not a call of the store",
 	"node/salvage.go: reopen calls Sync":                 belowStore,
 	"node/store.go: Apply calls Apply":                   belowStore,
 	"node/store.go: Backfill calls Backfill":             belowStore,
@@ -109,5 +107,8 @@ func countCrashSites(t *testing.T, c Coverage) {
 }
 
 func TestUnreachedSitesExist(t *testing.T) {
-	require.Subset(t, slices.Collect(maps.Keys(syncedCalls(t))), slices.Collect(maps.Keys(unreachedSites)))
+	calls := syncedCalls(t)
+	for call := range unreachedSites {
+		require.NotZero(t, calls[call], "remove %q from unreachedSites", call)
+	}
 }

@@ -44,6 +44,7 @@ func (n *node) checkDisk(s *storetest.Mem) {
 		return
 	}
 	disk := copyOf(s)
+	n.ungarble(disk)
 	lost := lostOn(disk)
 	n.checkVersions(disk, lost.Tokens())
 	n.checkStoredDigests(disk)

@@ -83,6 +83,9 @@
 //   - Any fault can hit a node that is starting, rebuilding or healing, but only one node at a time
 //     loses data; see harm.go. In every fourth seed, faults repeat on one node while etcd or its
 //     peers are down; see repeated_faults.go.
+//   - An entry becomes undecodable: a record, a register, a hint, a version or a digest; see
+//     undecodable.go.
+//   - A node's disk is nearly or entirely full; see full_disk.go.
 //   - A node's disk hangs, so that the syncs of replicated writes do not finish.
 //   - A paused node handles all queued events when it resumes.
 //   - Clocks drift and are slightly off. One or several may be wrong by up to a year; see
@@ -100,6 +103,7 @@
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
 //   - After each crash, the derived entries on the disk match its records or are marked as
 //     untrusted. The fences and the clock's ceiling cover all values that were used; see disk.go.
+//   - A replica answers for a key whose record and register are intact, whatever else is damaged.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
 //   - While faults last, a key is served if a majority of its owners is sound; see availability.go.

@@ -46,7 +46,7 @@ func (n *node) harm() harm {
 	switch p := n.process; {
 	case n.left && !n.w.isListed(n):
 		n.harms = 0
-	case p != nil && p.Rebuilt() && n.corruption == nil && !p.Repairer.StorageHealth().Damaged:
+	case n.harms != 0 && p != nil && p.Rebuilt() && !n.isDamaged():
 		n.harms = 0
 	}
 	return n.harms

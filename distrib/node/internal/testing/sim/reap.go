@@ -65,7 +65,7 @@ func (n *node) checkDiskForZombies(key []byte, floor ring.Floor) {
 
 // registerOn returns the state of a key's register in a store.
 func registerOn(disk core.Store, key []byte) register.State {
-	return must(replica.New(replica.Options{Store: disk, Prefix: core.DataPrefix()}).Register(key))
+	return must(replica.New(replica.Options{Store: legible{disk}, Prefix: core.DataPrefix()}).Register(key))
 }
 
 // reapEverything lets reaping resume on the healed cluster. The keys that are dead must then
@@ -76,7 +76,7 @@ func (w *world) reapEverything() {
 	if len(dead) == 0 {
 		return
 	}
-	w.reapsAgain = true
+	w.reapsAgain, w.settling = true, true
 	for end := w.now + 2*time.Minute; w.leftover(dead) != "" && w.now < end; {
 		w.run(w.now + 500*time.Millisecond)
 	}

@@ -108,6 +108,7 @@ type scenario struct {
 	upgrades        bool          // see hasUpgrade
 	repairInterval  time.Duration // see server.Options
 	syncCrashScale  time.Duration // a site with visits this far apart is rare; 0 disables crash_sites.go
+	storageFaults   []fault       // these occur in addition to faultKinds
 	dropWakeUps     bool          // see server.Options
 }
 
@@ -124,6 +125,7 @@ func Run(o Options) *Result {
 	}
 	w.injectFaults()
 	w.expectFaults()
+	w.injectStorageFaults()
 	w.attend()
 	w.checkAvailability(w.addClient())
 	if hasRepeatedFaults(o.Seed) {
@@ -327,6 +329,7 @@ func (w *world) awaitQuiescence() {
 	for end := w.now + 2*time.Minute; w.pendingWork() != "" && w.now < end; {
 		w.run(w.now + 500*time.Millisecond)
 	}
+	w.settling = false
 }
 
 func (n *node) data(key []byte) (core.Record, error) {

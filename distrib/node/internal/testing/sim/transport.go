@@ -111,6 +111,7 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 	t.send(deadline, to, "merge", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		q.Handler.StartMerge(r, func(siblings int, err error) {
 			q.OnWrite(t.p.n.id, sent, r.Key)
+			q.checkAnswer(r.Key, r.HintFor, err)
 			reply(siblings, err)
 		})
 	}, typed(done))
@@ -118,7 +119,11 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 
 func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
 	r = new(*r)
-	t.send(deadline, to, "read", t.p.w.copies(), func(q *process, reply func(any, error)) { reply(q.Handler.Read(context.Background(), r)) }, typed(done))
+	t.send(deadline, to, "read", t.p.w.copies(), func(q *process, reply func(any, error)) {
+		answer, err := q.Handler.Read(context.Background(), r)
+		q.checkAnswer(r.Key, r.HintFor, err)
+		reply(answer, err)
+	}, typed(done))
 }
 
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
@@ -126,7 +131,10 @@ func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte,
 	t.p.noteRequest(request)
 	request = bytes.Clone(request) // the request may arrive after done has been called
 	t.send(deadline, to, "step", t.p.w.copies(), func(q *process, reply func(any, error)) {
-		q.Handler.StartStep(key, request, func(result []byte, err error) { reply(result, err) })
+		q.Handler.StartStep(key, request, func(result []byte, err error) {
+			q.checkAnswer(key, 0, err)
+			reply(result, err)
+		})
 		q.OnWrite(t.p.n.id, sent, key)
 	}, typed(done))
 }

@@ -36,6 +36,7 @@ type world struct {
 	history    history
 	healing    bool
 	loadEnded  bool                               // unlike healing, it stays set while an operator's commands run under faults
+	settling   bool                               // the faults have ended, and awaitQuiescence has not returned since
 	onMerge    func(from *node, key []byte)       // if set, is called when a node sends a merge
 	onCompare  func(from *node, tokens ring.Span) // if set, observes the requests for hashes
 	reapsAgain bool                               // reaping rounds may start although the cluster is healing

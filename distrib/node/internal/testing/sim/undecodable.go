@@ -1,0 +1,164 @@
+package sim
+
+import (
+	"bytes"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// An undecodable entry has valid checksums, so only the node's decoders can find it. The simulator
+// puts garbage in front of the value. Its checks then see either the old value, or no entry.
+
+// garbage is neither a varint nor the number of a format.
+var garbage = bytes.Repeat([]byte{0xff}, 11)
+
+func isGarbled(value []byte) bool { return bytes.HasPrefix(value, garbage) }
+
+// isDerived reports whether a node can compute an entry again from its own records.
+func isDerived(storeKey []byte) bool {
+	return storeKey[0] == byte(core.SpaceVersion) || storeKey[0] == byte(core.SpaceDigest)
+}
+
+// garble makes a random entry of n undecodable. A derived entry may become so on other nodes too.
+func (w *world) garble(n *node) {
+	entries := n.entriesIn([]core.Space{core.SpaceData, core.SpaceRegister, core.SpaceVersion, core.SpaceDigest}[w.rng.IntN(4)])
+	if hints := n.entriesIn(core.SpaceHint); len(hints) > 0 && w.chance(700) { // they are short-lived
+		entries = hints
+	}
+	if len(entries) == 0 {
+		return
+	}
+	storeKey := entries[w.rng.IntN(len(entries))]
+	for _, o := range w.presentNodes() {
+		if (isDerived(storeKey) && (o == n || w.chance(700))) || (o == n && w.canHarm(n, corrupted)) {
+			o.garbleEntry(storeKey)
+		}
+	}
+}
+
+// entriesIn returns the store keys of the heads, registers or digests in a space.
+func (n *node) entriesIn(space core.Space) (entries [][]byte) {
+	mustNot(n.store.Scan([]byte{byte(space), 0}, []byte{byte(space) + 1}, func(storeKey, _ []byte) error {
+		prefix := storeKey[:1]
+		if space == core.SpaceHint {
+			prefix = storeKey[:len(core.HintPrefix(0))]
+		}
+		if _, _, isHead, _ := core.ParseKey(prefix, storeKey); isHead || space == core.SpaceDigest {
+			entries = append(entries, storeKey)
+		}
+		return nil
+	}))
+	return entries
+}
+
+func (n *node) garbleEntry(storeKey []byte) {
+	value, err := legible{n.store}.Get(storeKey)
+	if err != nil || n.corruption != nil {
+		return
+	}
+	n.w.trace("garbled", n.id, uint64(storeKey[0]), storeKey)
+	n.w.count("undecodable entry", spaceNames[core.Space(storeKey[0])])
+	before := copyOf(n.store)
+	n.plant([]core.Op{{Key: storeKey, Value: slices.Concat(garbage, value)}})
+	n.w.history.recordLosses(n, diskLoss, before, n.store)
+	n.garbled = append(slices.DeleteFunc(n.garbled, func(k []byte) bool { return bytes.Equal(k, storeKey) }), storeKey)
+	if !isDerived(storeKey) {
+		n.suffer(corrupted)
+	}
+}
+
+var spaceNames = map[core.Space]string{
+	core.SpaceData: "record", core.SpaceRegister: "register", core.SpaceHint: "hint", core.SpaceVersion: "version", core.SpaceDigest: "digest",
+}
+
+// plant durably stores entries that the node has not written.
+func (n *node) plant(ops []core.Op) {
+	observer := n.store.OnChange
+	n.store.OnChange = nil
+	mustNot(n.store.Apply(ops, core.SyncLater))
+	n.store.Flush()
+	n.store.OnChange = observer
+}
+
+// garbledIn returns the keys of the undecodable entries on one of the node's disks.
+func (n *node) garbledIn(disk core.Store) [][]byte {
+	return slices.DeleteFunc(slices.Clone(n.garbled), func(storeKey []byte) bool {
+		value, _ := disk.Get(storeKey) // a missing entry is not garbled
+		return !isGarbled(value)
+	})
+}
+
+// hasGarbledData reports whether a record, a register or a hint is undecodable, or would be after a
+// crash.
+func (n *node) hasGarbledData() bool {
+	isData := func(storeKey []byte) bool { return !isDerived(storeKey) }
+	return slices.ContainsFunc(n.garbled, isData) && slices.ContainsFunc(slices.Concat(n.garbledIn(n.store), n.garbledIn(n.store.Crash(0))), isData)
+}
+
+// ungarble restores the undecodable entries in a copy of the node's store.
+func (n *node) ungarble(disk *storetest.Mem) {
+	for _, storeKey := range n.garbledIn(disk) {
+		mustNot(disk.Apply([]core.Op{{Key: storeKey, Value: must(disk.Get(storeKey))[len(garbage):]}}, core.SyncLater))
+	}
+}
+
+// readGarbled lets the node find its undecodable entries once the faults have ended, as a client or
+// the periodic repair eventually would. The node must find hints and digests by itself.
+func (p *process) readGarbled() {
+	for _, storeKey := range p.n.garbledIn(p.n.store) {
+		if token, key, _, err := core.ParseKey(storeKey[:1], storeKey); err == nil && p.w.healing {
+			_, _ = p.Data.Register(key) // the replica reports the entry
+			_, _ = p.Data.Keys(&core.KeysRequest{First: token, Last: token, Content: core.ListVersions, Limit: math.MaxInt})
+		}
+	}
+}
+
+// hasGarbledVersion reports whether readGarbled has an entry of the index left to find.
+func (n *node) hasGarbledVersion() bool {
+	return slices.ContainsFunc(n.garbledIn(n.store), func(storeKey []byte) bool { return storeKey[0] == byte(core.SpaceVersion) })
+}
+
+// checkAnswer checks the result of a request for a key of the node's own replica. Only the key's
+// own record and register may make it fail, but not other keys or derived entries.
+func (p *process) checkAnswer(key []byte, hintFor uint64, err error) {
+	n := p.n
+	if err == nil || hintFor != 0 || (errors.Is(err, core.ErrRefused) && !errors.Is(err, core.ErrDamaged)) {
+		return
+	}
+	guard := p.Store().(*damage.Guard)
+	isOwn := func(storeKey []byte) bool {
+		return !isDerived(storeKey) && bytes.Equal(storeKey, core.HeadKey(storeKey[:1], ring.TokenOf(key).Hi, key))
+	}
+	switch {
+	case errors.Is(err, storetest.ErrFull), n.corruption != nil, guard.Suspended():
+	case guard.Lost().Registers.Has(key), guard.Lost().Records.Has(key), slices.ContainsFunc(n.garbledIn(n.store), isOwn):
+	default:
+		p.w.history.violation(p.w, "%q: %s has failed a request, although the key's record and register are intact: %v", key, n.name(), err)
+	}
+}
+
+// legible is a store without its undecodable entries.
+type legible struct{ core.Store }
+
+func (s legible) Get(key []byte) ([]byte, error) {
+	value, err := s.Store.Get(key)
+	if isGarbled(value) {
+		return nil, core.ErrNotFound
+	}
+	return value, err
+}
+
+func (s legible) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
+	return s.Store.Scan(lower, upper, func(key, value []byte) error {
+		if isGarbled(value) {
+			return nil
+		}
+		return visit(key, value)
+	})
+}
