@@ -334,7 +334,7 @@ func (r *deletionRun) injectFaults(rng *rand.Rand) {
 			"slow link":    func(on bool) { addDelay(link, delay, on) },
 			"late flushes": func(on bool) { addDelay(&n.announcementDelay, delay, on) },
 			"seems down":   n.announcementsRefused.Store,
-			"down": func(on bool) { r.takeDown(n, on, delay) },
+			"down":         func(on bool) { r.takeDown(n, on, delay) },
 			"restart":      func(on bool) { r.restart(n, on) },
 		}
 		name := oneOf(rng, slices.Sorted(maps.Keys(faults))...)
