@@ -46,10 +46,7 @@ func (n *Node) createNamespace(ctx context.Context, r *api.Namespace, beforeChan
 			return nil
 		}
 		beforeChange()
-		next := *t
-		next.Epoch++
-		next.Namespaces = t.Namespaces.With(created)
-		return &next
+		return t.WithNamespace(created)
 	})
 	switch {
 	case err != nil:

@@ -222,6 +222,14 @@ func (t *Topology) NewNamespace(settings distrib.Namespace) (n Namespace, exists
 	return n, false, nil
 }
 
+// WithNamespace returns a copy of t, in a new epoch, that also has n, a result of NewNamespace.
+func (t *Topology) WithNamespace(n Namespace) *Topology {
+	next := *t
+	next.Epoch++
+	next.Namespaces = t.Namespaces.With(n)
+	return &next
+}
+
 // WithoutNamespace returns a copy of t, in a new epoch, in which the named namespace is dropped.
 // That also cancels an unfinished restore into it. It returns an error if there is no such
 // namespace.

@@ -125,8 +125,8 @@ func (b *backupRun) export(w *world) command {
 			b.records = append(b.records, r)
 			var values []distrib.OpID
 			for _, s := range r.Siblings {
-				if !s.Deleted { // the value of an eventual write is its ID
-					values = append(values, distrib.OpID(slices.Concat(s.OpId, s.Value)))
+				if hasValue(s) { // an eventual write has its ID only in its value
+					values = append(values, opOf(slices.Concat(s.Value, s.OpId)))
 				}
 			}
 			b.add(w, r.Key, values)
@@ -142,6 +142,9 @@ func (b *backupRun) export(w *world) command {
 	}
 }
 
+// hasValue reports whether s is not a tombstone. A collection also sets Deleted.
+func hasValue(s *api.BackupSibling) bool { return !s.Deleted || s.Type != api.ValueType_STRING }
+
 // restoreRun is the restore of a backup into a second cluster.
 type restoreRun struct {
 	*world
@@ -152,7 +155,11 @@ type restoreRun struct {
 // restoreBackup restores the backup of w, and checks every replica. Half of the restores go into a
 // new namespace, which is then dropped.
 func (w *world) restoreBackup() {
-	r := restoreRun{world: newWorld(Options{Seed: w.rng.Uint64(), Log: w.log})}
+	seed := w.rng.Uint64()
+	for w.typedValues && hasUpgrade(seed) { // the earlier cluster version refuses collections
+		seed++
+	}
+	r := restoreRun{world: newWorld(Options{Seed: seed, Log: w.log})}
 	r.coverage = w.coverage
 	r.unobserved, r.clients, r.keys, r.tokens, r.coldKeys = true, nil, nil, nil, 0
 	if w.chance(500) {
@@ -224,12 +231,13 @@ func (r restoreRun) compare() {
 	for i, key := range r.keys {
 		var want [][]byte
 		for _, s := range r.records[i].Siblings {
-			if !s.Deleted && s.ExpiresMs == 0 {
+			if hasValue(s) && s.ExpiresMs == 0 {
 				want = append(want, s.Value)
 			}
 		}
 		for _, n := range r.owners(key) {
 			var got [][]byte
+			r.history.of(string(key)).checkTypes(r.world, must(n.data(key)))
 			for _, s := range must(n.data(key)) {
 				if !s.Value.Deleted && s.Value.Expires == 0 {
 					got = append(got, s.Value.Data)
@@ -251,16 +259,7 @@ func (r restoreRun) dropNamespace() {
 			return next
 		})
 	}
-	if !r.runUnderFaults("the drop of a namespace", wait, drop, wait, wait) {
-		return
-	}
-	leftover := func(n *node) bool {
-		return slices.ContainsFunc(r.keys, func(key []byte) bool { return len(n.everything(n.store, key)) > 0 })
-	}
-	for end := r.now + time.Minute; r.now < end && slices.ContainsFunc(r.nodes, leftover); {
-		r.run(r.now + 500*time.Millisecond)
-	}
-	if i := slices.IndexFunc(r.nodes, leftover); i >= 0 {
-		r.history.violation(r.world, "%s keeps keys of a dropped namespace", r.nodes[i].name())
+	if r.runUnderFaults("the drop of a namespace", wait, drop, wait, wait) {
+		r.awaitReclaimed(r.keys)
 	}
 }

@@ -229,6 +229,7 @@ func (c *client) onPut(x *operation, p *api.PutResponse) {
 	if x.Eventual {
 		k.markApplied(w, stored, dotOf(p.Dot))
 	}
+	k.checkSiblingCount(w, stored, p)
 	x.Covered = k.coveredBy(causal)
 	// The context lacks a linearizable write that was replaced before its retry.
 	var r *response

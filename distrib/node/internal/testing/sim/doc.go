@@ -63,6 +63,8 @@
 //     Most of those seeds have nine nodes, so that a round can skip a node that is down.
 //   - In every seed, a page has one or two keys. Two keys share a token unless a namespace
 //     separates them.
+//   - In some seeds, half of the values are collections; see values.go.
+//   - In every sixth seed, a namespace is dropped and recreated under load; see namespaces.go.
 //   - In every third seed, a client scans the ring; see scan.go.
 //   - Every sixth seed makes backups and restores the last into a second cluster; see backup.go.
 //   - An operator replaces lost machines, and forces a recovery if a node asks for one; see
@@ -104,6 +106,7 @@
 //   - After each crash, the derived entries on the disk match its records or are marked as
 //     untrusted. The fences and the clock's ceiling cover all values that were used; see disk.go.
 //   - A replica answers for a key whose record and register are intact, whatever else is damaged.
+//   - Values keep their types, and each write reports a replica's number of siblings.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
 //   - While faults last, a key is served if a majority of its owners is sound; see availability.go.

@@ -31,7 +31,8 @@ type keyHistory struct {
 	proposed map[register.HistoryEntry]vclock.Dot // the dots of linearizable writes, decided or not
 	highest  register.State                       // the accepted value with the highest ballot
 	reaped   []distrib.Sibling                    // tombstones and expired values that any node has reaped
-	gone     []*write                             // the writes that an excused loss has left without a copy
+	stored   []storedRecord
+	gone     []*write // the writes that an excused loss has left without a copy
 }
 
 // write is a client's write together with its fate in the cluster.
@@ -101,7 +102,7 @@ func (k *keyHistory) checkValue(w *world, s *api.Sibling) (op distrib.OpID) {
 	} else if x := k.byDot[dotOf(s.Dot)]; x != nil {
 		op = x.Op
 	}
-	if x := k.writes[op]; x == nil || x.Delete || x.Value != string(s.Value) {
+	if x := k.writes[op]; x == nil || x.Delete || x.Value != string(s.Value) || distrib.Type(s.Type) != typeOf(s.Value) {
 		w.history.violation(w, "%q: the value of write %s differs from the one written", k.key, shortOp(op))
 	}
 	return op

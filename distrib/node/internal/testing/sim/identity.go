@@ -15,7 +15,7 @@ import (
 
 // This file links the dots in the cluster to the clients' writes, and checks that the link is one
 // to one. The cluster does not know the ID of an eventual write, so the simulator learns its dot
-// from its ticket, or from its value, which is the ID. The dot of a linearizable write comes from a
+// from its ticket, or from its value; see values.go. The dot of a linearizable write comes from a
 // record, or from the acceptors once a response shows that the write was decided.
 
 // versionOf returns the version in a ticket.
@@ -50,7 +50,7 @@ func (k *keyHistory) onReserved(w *world, x *operation, v distrib.Sibling) {
 // onMerge is called when a node sends a record to a replica. The replica does not store a version
 // that it has already overwritten, but it still acknowledges it.
 func (h *history) onMerge(w *world, key []byte, record core.Record) {
-	if w.large == nil && !w.unobserved {
+	if w.large == nil && !w.unobserved && !isReusedKey(key) {
 		for _, v := range record {
 			h.of(string(key)).identify(w, v)
 		}
@@ -74,6 +74,10 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 	if err != nil || !isHead {
 		return
 	}
+	if isReusedKey(key) {
+		n.w.reuse.onStore(n, key)
+		return
+	}
 	k := h.of(string(key))
 	head := core.Head{Register: value}
 	if !isRegister {
@@ -90,13 +94,17 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 		return
 	}
 	h.checkNoZombies(n, key, record)
+	k.checkTypes(n.w, record)
+	stored := storedRecord{record: record}
 	for _, v := range record {
 		x := k.identify(n.w, v)
 		k.markApplied(n.w, x, v.Dot)
 		if x != nil {
 			x.past = v.Past
+			stored.written++
 		}
 	}
+	k.stored = append(k.stored, stored)
 	k.onCopy(n, record)
 }
 
@@ -164,8 +172,8 @@ func (k *keyHistory) identify(w *world, v distrib.Sibling) *write {
 
 // writerOf returns the ID of the write that created v, or zero if v does not show it.
 func writerOf(v distrib.Sibling) distrib.OpID {
-	if v.Dot.Node != 0 && len(v.Value.Data) == len(distrib.OpID{}) {
-		return distrib.OpID(v.Value.Data)
+	if v.Dot.Node != 0 && len(v.Value.Data) >= opBytes {
+		return opOf(v.Value.Data)
 	}
 	return v.Op
 }

@@ -102,7 +102,7 @@ func (c *client) newWrite(key string, condition check.Condition, context *respon
 	if context != nil {
 		x.context, x.Read = context.context, context.ops
 	}
-	return x.withValue(x.Op[:])
+	return x.withValue(w.randomValue(x.Op[:]))
 }
 
 // atLevel sets the level of an eventual operation, which asks for the given number of owners.
@@ -160,6 +160,7 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	}
 	// The fields of put serve all kinds of write.
 	put := &api.PutRequest{Namespace: namespace, Key: key, Value: []byte(x.Value), Level: x.level, Ticket: x.ticket}
+	put.Type, put.AcceptCollections = api.ValueType(typeOf(put.Value)), true
 	if x.ticket == nil || kind == reserveRequest {
 		put.Context, put.ExpiresMs = x.context, x.expiresMillis
 		if x.expiresMillis == 0 {
@@ -172,7 +173,7 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	q := &api.SessionRequest{}
 	switch isSwap := !x.Eventual && x.If != check.Always && (x.If != check.IfContextDescends || x.asSwap); {
 	case kind == getRequest:
-		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted}
+		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted, AcceptCollections: true}
 		if x.MaxStaleness > 0 { // the spread makes every node keep a copy
 			get.MaxStalenessMs, get.Spread = uint32(time.Duration(x.MaxStaleness).Milliseconds()), numOwners
 		}
@@ -183,7 +184,7 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 		}
 		if !x.Delete {
 			digest := sha256.Sum256(put.Value)
-			reserve.ValueSha256 = digest[:]
+			reserve.ValueSha256, reserve.Type = digest[:], put.Type
 		}
 		q.Op = &api.SessionRequest_Reserve{Reserve: reserve}
 	case kind == statusRequest:
@@ -191,14 +192,14 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	case isSwap:
 		swap := &api.CompareAndSwapRequest{
 			Namespace: namespace, Key: key, Value: put.Value, Delete: x.Delete, TtlMs: put.TtlMs, ExpiresMs: put.ExpiresMs,
-			OpId: put.OpId, Retried: retried, Since: put.Since, Uncommitted: x.allowUncommitted,
+			OpId: put.OpId, Retried: retried, Since: put.Since, Uncommitted: x.allowUncommitted, Type: put.Type, AcceptCollections: true,
 		}
 		x.setCondition(swap)
 		q.Op = &api.SessionRequest_CompareAndSwap{CompareAndSwap: swap}
 	case x.Delete:
 		q.Op = &api.SessionRequest_Delete{Delete: &api.DeleteRequest{
 			Namespace: namespace, Key: key, Level: x.level, Context: put.Context, Ticket: x.ticket,
-			OpId: put.OpId, Retried: put.Retried, Since: put.Since,
+			OpId: put.OpId, Retried: put.Retried, Since: put.Since, AcceptCollections: true,
 		}}
 	default:
 		q.Op = &api.SessionRequest_Put{Put: put}
@@ -212,6 +213,7 @@ func (x *operation) setCondition(q *api.CompareAndSwapRequest) {
 		q.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
 	case check.IfValue:
 		q.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte(x.Expect)}
+		q.ExpectType = api.ValueType(typeOf([]byte(x.Expect)))
 	case check.IfWritten:
 		q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: []byte(x.Expect)}
 	default:

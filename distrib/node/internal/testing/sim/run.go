@@ -109,6 +109,7 @@ type scenario struct {
 	repairInterval  time.Duration // see server.Options
 	syncCrashScale  time.Duration // a site with visits this far apart is rare; 0 disables crash_sites.go
 	storageFaults   []fault       // these occur in addition to faultKinds
+	typedValues     bool          // see values.go
 	dropWakeUps     bool          // see server.Options
 }
 
@@ -149,6 +150,9 @@ func Run(o Options) *Result {
 	}
 	if hasBackup(o.Seed) {
 		w.backupLoop(w.addClient())
+	}
+	if reusesNamespace(o.Seed) {
+		w.startNamespaceReuse()
 	}
 	if w.upgrades {
 		w.after(w.between(0, w.loadDuration*3/4), w.finalizeUpgrade)
@@ -292,6 +296,7 @@ func newWorld(o Options) *world {
 	if o.Seed%3 == 1 || w.upgrades { // the index of versions is then built key by key
 		w.digestLeafBytes = 1
 	}
+	w.typedValues = hasTypedValues(o.Seed)
 	w.dropWakeUps = o.Seed%11 < 5
 	w.bootstrap(nodes)
 	w.modes = map[string]keyMode{}
@@ -356,6 +361,9 @@ func (w *world) checkFinalState() []string {
 	}
 	for _, n := range w.presentNodes() {
 		n.checkOldData()
+	}
+	if w.reuse != nil {
+		w.reuse.checkReclaimed()
 	}
 	w.checkConvergence()
 	w.checkDigests()

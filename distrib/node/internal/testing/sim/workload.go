@@ -289,7 +289,7 @@ func (c *client) randomWrite(key string, condition check.Condition, context *res
 	case c.w.chance(150):
 		return x.asDelete()
 	case !x.Eventual && c.w.chance(300): // large enough to be omitted from Paxos promises
-		x.withValue(bytes.Repeat(x.Op[:], register.LargeBytes/len(x.Op)))
+		x.withValue(c.w.randomValue(bytes.Repeat(x.Op[:], register.LargeBytes/opBytes)))
 	}
 	return x.withTTL(c.w.randomTTL())
 }

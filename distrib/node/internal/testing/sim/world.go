@@ -65,6 +65,7 @@ type world struct {
 	detached          int           // the writes that are unfinished although their clients have moved on
 	lastAttemptAt     time.Duration // when the last delayed attempt of a write executes
 	watchers          []*watcher
+	reuse             *namespaceReuse // nil unless the seed reuses a namespace
 }
 
 // event is a scheduled function call. Events with the same time run in the order in which they were
