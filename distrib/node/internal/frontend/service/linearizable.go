@@ -76,7 +76,10 @@ func (c *call) writeLinearizable(q writeRequest, v distrib.Value, ttlMs uint64, 
 	}
 	op.Checksum = requestChecksum(op, ttlMs, nil)
 	c.causalContext = o.Context
-	return c.operate(op, (*call).handleLinearizablePut)
+	if v.Deleted {
+		return c.operate(op, func(c *call, r *linear.Result) { c.handleLinearizableWrite(r, 0) })
+	}
+	return c.operate(op, func(c *call, r *linear.Result) { c.handleLinearizableWrite(r, 1) })
 }
 
 // identify copies the identity of a linearizable write from q to op. If q has none, package linear
@@ -134,16 +137,14 @@ func (c *call) setID(op *register.Operation, id []byte, since uint64) (err error
 	return cmp.Or(err, checkSince(op.Since, now))
 }
 
-func (c *call) handleLinearizablePut(r *linear.Result) {
+// handleLinearizableWrite answers a write that has left the given number of values. r may already
+// show later writes.
+func (c *call) handleLinearizableWrite(r *linear.Result, live uint32) {
 	if r.Verdict == register.Mismatch {
 		c.failWith(c.mismatch(r))
 		return
 	}
-	_, live := core.AsOf(r.Record, noExpiry)
-	if c.namespace.LastWriteWins() {
-		live = min(live, 1)
-	}
-	c.finishPut(&api.PutResponse{Context: core.AppendContext(nil, c.key, c.contextAfterWrite(r)), Siblings: uint32(live), OpId: r.Op[:], Version: r.Version})
+	c.finishPut(&api.PutResponse{Context: core.AppendContext(nil, c.key, c.contextAfterWrite(r)), Siblings: live, OpId: r.Op[:], Version: r.Version})
 }
 
 // contextAfterWrite returns a context that covers the put's own version and those that it replaced.
