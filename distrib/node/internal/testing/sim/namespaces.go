@@ -51,10 +51,10 @@ func (r *namespaceReuse) published() *core.Namespace {
 	return ns
 }
 
-// dropOrCreate makes one call of kvctl namespace after another. Any of them may fail.
+// dropOrCreate runs kvctl namespace on random nodes. The calls may overlap, and may fail.
 func (r *namespaceReuse) dropOrCreate() {
 	w := r.w
-	w.after(w.upTo(0, 50*time.Millisecond, time.Second, 3*time.Second), func() {
+	w.after(w.upTo(0, 300*time.Millisecond, time.Second, 3*time.Second), func() {
 		if w.loadStopped() {
 			return
 		}
@@ -62,7 +62,8 @@ func (r *namespaceReuse) dropOrCreate() {
 		if r.published() != nil {
 			call = r.drop
 		}
-		w.callNode(w.victim(), call, func(error) { r.dropOrCreate() })
+		w.callNode(w.victim(), call, func(error) {})
+		r.dropOrCreate()
 	})
 }
 

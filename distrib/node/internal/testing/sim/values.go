@@ -56,7 +56,8 @@ func (k *keyHistory) checkTypes(w *world, record core.Record) {
 // A linearizable write leaves only its own value.
 func (k *keyHistory) checkSiblingCount(w *world, x *write, p *api.PutResponse) {
 	var isRight bool
-	switch got := int(p.Siblings); {
+	got := int(p.Siblings)
+	switch {
 	case isLastWriteWins(k.key) && x.Eventual:
 		isRight = got == 1
 	case x.Eventual:

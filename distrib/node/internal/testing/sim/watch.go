@@ -49,7 +49,8 @@ func (x *watcher) readTag(ctx context.Context, p *process) (tag uint64, err erro
 		g, err := p.Service.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level, AcceptCollections: true})
 		return api.WatchTag(q.Key, g.GetSiblings()), err
 	}
-	err = p.Service.Scan(&api.ScanRequest{Namespace: q.Namespace, Prefix: q.Key, AcceptCollections: true}, service.ScanStream(ctx, func(r *api.ScanResponse) error {
+	scan := &api.ScanRequest{Namespace: q.Namespace, Prefix: q.Key, AcceptCollections: true}
+	err = p.Service.Scan(scan, service.ScanStream(ctx, func(r *api.ScanResponse) error {
 		for _, e := range r.Entries {
 			tag += api.WatchTag(e.Key, e.Siblings)
 		}

@@ -300,7 +300,7 @@ const minTTL, maxTTL = 200 * time.Millisecond, 4 * time.Second
 // randomTTL returns a TTL, or usually 0 for none.
 func (w *world) randomTTL() time.Duration {
 	if w.chance(w.ttlRate) {
-		return w.between(minTTL, maxTTL)
+		return w.upTo(minTTL, 2*minTTL, maxTTL) // a busy key is overwritten before a long TTL ends
 	}
 	return 0
 }
