@@ -105,8 +105,10 @@ func (db *DB) runBackfill(ctx context.Context, fill func(*Batch) error) error {
 	if err != nil {
 		return err
 	}
-	if err := b.store(ctx, runs); err != nil {
-		return classify(err)
+	if err := b.store(ctx, slices.Clone(runs)); err != nil {
+		db.installMu.Lock() // waits for a drop that has caused the error
+		defer db.installMu.Unlock()
+		return cmp.Or(checkUsable(runs), classify(err))
 	}
 	db.writeStats.addUser(puts.userBytes)
 	return nil
@@ -323,12 +325,19 @@ func (b *backfill) prepareCommit() (seq uint64, _ error) {
 	if db.queue.openRangeSeq > b.snap.seq || db.queue.openRanges.Load() != b.openRanges {
 		return 0, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
 	}
-	for _, run := range b.runs { // the manifest would skip the edit of a dropped family
-		if err := run.family.usable(); err != nil {
-			return 0, err
-		}
+	if err := checkUsable(b.runs); err != nil { // the manifest would skip the edit of a dropped family
+		return 0, err
 	}
 	return db.nextIngestSeq(1)
+}
+
+func checkUsable(runs []*backfillRun) error {
+	for _, run := range runs {
+		if err := run.family.usable(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // installBackfill makes the edits visible as the write seq. The caller must hold queue.stageMu.
