@@ -308,6 +308,9 @@ func (db *DB) open(keepWAL bool) error {
 // start finishes Open. It starts a new WAL, or continues kept if that is not nil. It then removes
 // orphaned files and starts the background work.
 func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
+	if db.reserve.free() < lowSpaceBytes { // a preallocated WAL could take the space of the manifest
+		db.reserve.lowSpace.Store(true)
+	}
 	db.writeLockNote()
 	db.cumulativeStats.start()
 	if err := db.recordDroppedTails(kept); err != nil {

@@ -363,14 +363,24 @@ func TestOpenWhenFlushBarelyFits(t *testing.T) {
 
 		for room := int64(72 << 10); room <= 128<<10; room += 4 << 10 {
 			disk := mem.CrashKeepAll()
-			disk.SetCapacity(1 << 30)
-			free, err := disk.Free("db")
-			require.NoError(t, err)
-			disk.SetCapacity(1<<30 - free + room)
+			disk.SetFree(room)
 			db, err := engine.Open("db", &engine.Options{FS: disk})
 			require.NoError(t, err, "%d bytes free", room)
 			requireAcked(t, db, map[string]string{"149": string(value)}, "after Open")
 			require.NoError(t, db.Close())
 		}
 	})
+}
+
+// The disks include those with room for a preallocated WAL segment or a manifest, but not both.
+func TestOpenWhenWALBarelyFits(t *testing.T) {
+	mem := vfs.NewMem()
+	require.NoError(t, open(t, "db", small(mem)).Close())
+	for free := int64(48 << 10); free <= 128<<10; free += 4 << 10 {
+		disk := mem.CrashKeepAll()
+		disk.SetFree(free)
+		db, err := engine.Open("db", small(disk))
+		require.NoError(t, err, "%d bytes free", free)
+		require.NoError(t, db.Close())
+	}
 }

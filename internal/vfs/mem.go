@@ -67,6 +67,14 @@ func (m *Mem) SetCapacity(bytes int64) {
 	m.capacity = bytes
 }
 
+// SetFree sets the capacity so that the given number of bytes is free, as if another program had
+// taken the rest of the disk.
+func (m *Mem) SetFree(bytes int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.capacity = m.used + bytes
+}
+
 // SetStrictAlignment sets whether misaligned direct I/O fails. The default is true.
 func (m *Mem) SetStrictAlignment(strict bool) {
 	m.mu.Lock()
