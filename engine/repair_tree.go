@@ -51,6 +51,9 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 		r.tree = &manifest.Salvaged{State: manifest.State{manifest.Family{Order: order}.AddEdit()}}
 		return manifest.Empty(db.fs, db.dir, order)
 	}
+	if err := r.tree.UnknownOrder; err != nil {
+		return nil, err
+	}
 	r.lastSeq = r.tree.Set.LastSeq()
 	r.applyCloseRecord(closed)
 	return r.tree.Set, nil

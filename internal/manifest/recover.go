@@ -145,6 +145,8 @@ type replay struct {
 	edits  uint64        // number of records read
 	// anyOrder accepts unknown comparators. The trees of their families are then not validated.
 	anyOrder bool
+	// unknownOrder is the error that anyOrder has suppressed, or nil.
+	unknownOrder error
 
 	dbID                      string
 	logNum, nextFile, lastSeq *uint64 // the highest of any edit; nil until one sets them
@@ -314,8 +316,12 @@ func (r *replay) finish() (vs Versions, _ error) {
 
 func (r *replay) buildFamily(f *replayFamily) (*Version, error) {
 	order, known := ikey.FindOrder(f.comparator, r.orders)
-	if !known && !r.anyOrder {
-		return nil, unsupported("comparator %q of column family %q; a program can supply it in its options", f.comparator, f.base.Name)
+	if !known {
+		err := unsupported("comparator %q of column family %q; a program can supply it in its options", f.comparator, f.base.Name)
+		if !r.anyOrder {
+			return nil, err
+		}
+		r.unknownOrder = corrupt.Wrap(r.name, -1, err)
 	}
 	if known && f.distinctKeys != nil && *f.distinctKeys != order.Distinct() {
 		return nil, &DistinctKeysError{f.base.Name, *f.distinctKeys}

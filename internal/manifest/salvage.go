@@ -22,6 +22,9 @@ type Salvaged struct {
 	State State
 	// Damage is the reason why reading stopped before the end of the file, or nil.
 	Damage error
+	// UnknownOrder is an error if a family's comparator is unknown. The caller may then compare the
+	// state with others, in which the family may have been dropped, but must not use it.
+	UnknownOrder error
 	// FirstFileNum was the lowest unused file number when the manifest was started. It is the same
 	// for a manifest and its mirror.
 	FirstFileNum uint64
@@ -34,6 +37,7 @@ type Salvaged struct {
 func Salvage(fs vfs.FS, dir, base string, orders ...*ikey.Order) (*Salvaged, error) {
 	name := filename.Join(dir, base)
 	r := newReplay(name, orders)
+	r.anyOrder = true
 	out := &Salvaged{Deleted: make(map[uint64]bool)}
 	var rejected error
 	err := Read(fs, name, func(e *Edit, offset int64) error {
@@ -70,6 +74,7 @@ func Salvage(fs vfs.FS, dir, base string, orders ...*ikey.Order) (*Salvaged, err
 		s.manifestNum.Store(num)
 	}
 	s.initFromReplay(r)
+	out.UnknownOrder = r.unknownOrder
 	out.Set, out.State = s, s.snapshot()
 	return out, s.readDirectory()
 }
