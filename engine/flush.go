@@ -48,7 +48,7 @@ func (db *DB) rotateForFlush(ctx context.Context) (lastSeq uint64, _ error) {
 	if db.closed.Load() {
 		return 0, ErrClosed
 	}
-	if !db.mem.Empty() {
+	if !db.mem.Empty() || db.damage.set()[db.mem.logNum] { // only a flush makes a damaged segment obsolete
 		if err := db.rotate(); err != nil {
 			return 0, fmt.Errorf("flush %s: %w", db.dir, err)
 		}

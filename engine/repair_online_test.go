@@ -265,3 +265,18 @@ func TestRepairFilesIgnoresRecordInValue(t *testing.T) {
 	require.NoError(t, f.RepairFiles(t.Context(), nil))
 	require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
 }
+
+// Later writes would follow the damaged header or padding, and the next Open could not read them.
+func TestRepairFilesReplacesWALWithoutWrites(t *testing.T) {
+	for _, offset := range []int64{0, 2000} {
+		fs := vfs.NewMem()
+		db := open(t, "db", small(fs))
+		require.NoError(t, db.Sync())
+		fileDamage{filesLike(t, fs, "db", "*.log")[0], offset, 1}.apply(t, fs)
+		require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption, "offset %d", offset)
+		require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context())))
+		put(t, db, "a=1")
+		requireStored(t, "db", fs.CrashLoseUnsynced(), "a=1")
+		require.NoError(t, db.Close())
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"math"
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -54,33 +55,34 @@ func (v *verifier) verifyManifest() {
 	}
 }
 
-// verifyWAL checks that the WAL holds every write that is visible and not yet flushed.
+// verifyWAL checks the unflushed segments up to the last sync. That includes the padding after the
+// last write, because recovery must pass it to reach later writes.
 func (v *verifier) verifyWAL() {
 	db := v.db
-	log, target := db.currentWAL(), db.visibleSeq.Load()
-	db.mu.Lock()
-	ingested := db.ingestedSeq
-	db.mu.Unlock()
+	log := db.currentWAL()
 	if log.SyncAll() != nil {
 		return // the WAL is being replaced
 	}
+	last, synced := log.Synced()
 	segments := log.Segments()
 	for i, num := range segments {
-		if num < db.set.LogNum() {
+		if num < db.set.LogNum() || num > last {
 			continue
 		}
-		seq, err := v.scanWAL(num, target)
+		end := int64(math.MaxInt64)
+		if num == last {
+			end = synced
+		}
+		seq, err := v.scanWAL(num, end)
 		var torn *record.TornError
 		switch {
-		case seq >= target:
+		case err == nil:
 			return
 		case err != io.EOF && !errors.As(err, &torn):
-		case i+1 < len(segments):
+		case num < last && i+1 < len(segments):
 			if next, _ := v.scanWAL(segments[i+1], 0); next <= seq {
 				continue // if the next segment is unreadable, the next iteration reports that
 			}
-		case target == ingested:
-			return // an ingest becomes visible before its ingest mark is written
 		}
 		if num >= db.set.LogNum() && db.walErrors.cause() == nil {
 			name := filename.Base(filename.Log, num)
@@ -89,19 +91,19 @@ func (v *verifier) verifyWAL() {
 	}
 }
 
-// scanWAL reads a segment until it has accounted for the sequence numbers up to target, but at
-// least its header. It returns the last sequence number, and the error that stopped it earlier.
-func (v *verifier) scanWAL(num, target uint64) (seq uint64, err error) {
+// scanWAL reads a segment up to the offset end, but at least its header. It returns the last
+// sequence number, and the error that stopped it earlier.
+func (v *verifier) scanWAL(num uint64, end int64) (seq uint64, err error) {
 	// The writer truncates a segment's unused space when it is idle and when the segment is full.
 	for range 3 {
-		if seq, err = v.scanWALOnce(num, target); !errors.Is(err, io.ErrUnexpectedEOF) {
+		if seq, err = v.scanWALOnce(num, end); !errors.Is(err, io.ErrUnexpectedEOF) {
 			break
 		}
 	}
 	return seq, err
 }
 
-func (v *verifier) scanWALOnce(num, target uint64) (seq uint64, err error) {
+func (v *verifier) scanWALOnce(num uint64, end int64) (seq uint64, err error) {
 	r, err := wal.OpenReader(v.fs, filename.Path(v.db.dir, filename.Log, num), num)
 	if err != nil {
 		return 0, err
@@ -118,7 +120,7 @@ func (v *verifier) scanWALOnce(num, target uint64) (seq uint64, err error) {
 		} else if _, ok := batch.ParseLogHeader(logData(rec)); ok || count > 0 {
 			seq = first + uint64(count) - 1
 		}
-		if seq >= target {
+		if r.End()+int64(record.TrailerLen(int(r.End()%record.BlockSize), true)) >= end {
 			return seq, nil
 		}
 	}

@@ -413,6 +413,19 @@ func (l *Log) Tail() (segment uint64, bytes int64) {
 	return l.current().num, l.current().tail
 }
 
+// Synced returns the last segment that has durable records, and the file offset at which they end,
+// including their padding. The offset is 0 if that segment has been removed.
+func (l *Log) Synced() (segment uint64, bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.segs {
+		if s.num == l.synced.Segment {
+			bytes = s.synced
+		}
+	}
+	return l.synced.Segment, bytes
+}
+
 // SyncAll makes all records appended before the call durable.
 func (l *Log) SyncAll() error {
 	l.mu.Lock()
