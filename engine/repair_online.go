@@ -118,7 +118,9 @@ func (r *onlineRepairer) run() error {
 // collectDamage performs step 1, and fills in r.damaged and r.values.
 func (r *onlineRepairer) collectDamage() error {
 	db := r.db
+	db.installMu.Lock() // reads still use a damaged table whose removal is being installed
 	versions := db.set.All()
+	db.installMu.Unlock()
 	defer versions.Unref()
 	for _, c := range db.damage.list(db.set, versions...) {
 		if c.Family == "" || !errors.Is(c.Err, ErrCorruption) {

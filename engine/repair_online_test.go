@@ -7,6 +7,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -279,4 +280,31 @@ func TestRepairFilesReplacesWALWithoutWrites(t *testing.T) {
 		requireStored(t, "db", fs.CrashLoseUnsynced(), "a=1")
 		require.NoError(t, db.Close())
 	}
+}
+
+// A compaction has read the table before the damage, and is about to replace it for reads.
+func TestRepairFilesWaitsForRemovalOfDamagedTable(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	db := open(t, "db", small(fault).NoSurveys())
+	defer db.Close()
+	db.PauseCompactions()
+	for _, pair := range []string{"a=1", "a=2"} {
+		put(t, db, pair)
+		require.NoError(t, db.Flush())
+	}
+	table, committed := filesLike(t, mem, "db", "*.sst")[0], false
+	paused, compacted := make(chan struct{}), make(chan error)
+	fault.SetSleep(func(time.Duration) {
+		close(paused)
+		time.Sleep(50 * time.Millisecond)
+	})
+	fault.Add(vfs.Rule{Delay: 1, Match: func(op vfs.Op, name string) bool {
+		committed = committed || (op == vfs.OpSync && strings.Contains(name, "MANIFEST"))
+		return committed && path.Ext(name) == ".sst"
+	}})
+	go func() { compacted <- db.Compact(nil, nil) }()
+	<-paused
+	fileDamage{table, 0, 1}.apply(t, mem)
+	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), <-compacted))
 }
