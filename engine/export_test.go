@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -30,6 +32,13 @@ func (db *DB) TablesOfAllFamilies() []*manifest.Table {
 	versions := db.set.All()
 	defer versions.Unref()
 	return versions.Tables()
+}
+
+// LiveFiles returns the sorted base names of the tables and blob files in the current versions.
+func (db *DB) LiveFiles() []string {
+	versions := db.set.All()
+	defer versions.Unref()
+	return slices.Sorted(slices.Values(stateFiles(versions.Snapshot()...)))
 }
 
 // HoldLargeWrites blocks all writes of large values until release is called.
@@ -83,6 +92,9 @@ func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.M
 // LimitReaders leaves memory for about as many table readers as o.MaxOpenFiles, if that is set.
 func (o *Options) LimitReaders() { o.tuning.readerBytes = int64(o.MaxOpenFiles) * 3000 }
 
+// FlushAfter limits the number of memtables per flush.
+func (o *Options) FlushAfter(memtables int64) { o.tuning.maxPerFlush = memtables }
+
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 
@@ -104,7 +116,13 @@ func (o *Options) PartitionAbove(metadata int64) {
 func (db *DB) Purge() error { return db.defaultFamily.Purge() }
 
 // Purge is like DB.Purge, for this family.
-func (f *Family) Purge() error { return f.purge(f.ctx, nil, nil, 0) }
+func (f *Family) Purge() error {
+	defer f.db.scheduler.schedule()
+	err := f.purge(f.ctx, nil, nil, 0)
+	f.db.installMu.Lock() // waits for a drop that has caused the error
+	defer f.db.installMu.Unlock()
+	return cmp.Or(f.usable(), err)
+}
 
 // PickPurge reserves a purge of the newest table in L0, and returns a function that runs it.
 func (db *DB) PickPurge() (run func() error) {

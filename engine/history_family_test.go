@@ -8,7 +8,6 @@ import (
 	"hash/crc32"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/cambiumdb/cambium/engine"
 )
@@ -66,34 +65,49 @@ func (f *modelFamily) builtIn() bool {
 	return f.comparator != scrambledOrder && f.operator != checksumChain && f.operator != lastLongest
 }
 
-func (g *generator) newFamily(name string, comparator *engine.Comparator) *modelFamily {
+// familyNames are the names of a history's families. The first one always exists.
+var familyNames = []string{engine.DefaultFamily, "one", "two", `"odd" [name] #3`}
+
+// defineFamily chooses the comparator and the operator of the next family with the given name.
+func (g *generator) defineFamily(name string, comparator *engine.Comparator) {
 	f := &modelFamily{name: name, comparator: comparator,
-		operator: pick(g.rng, nil, counterOperator, engine.StringAppend(pick(g.rng, ",", "", "; \n")), checksumChain, checksumChain, lastLongest)}
+		operator: pick(g.rng, nil, nil, nil, counterOperator, engine.StringAppend(pick(g.rng, ",", "", "; \n")), checksumChain, checksumChain, lastLongest)}
 	f.keys = slices.SortedFunc(slices.Values(g.keys), f.compare)
-	g.families = append(g.families, f)
-	return f
+	g.definitions[slices.Index(familyNames, name)] = f
 }
 
 func (g *generator) comparator() *engine.Comparator {
 	return pick(g.rng, nil, engine.ReverseBytewise(), scrambledOrder)
 }
 
-func (g *generator) family() *modelFamily { return pick(g.rng, g.families...) }
+// family returns a family. In some histories, that is mostly the same one as before.
+func (g *generator) family() *modelFamily {
+	if g.oneIn(g.familyRun) || !slices.Contains(g.families, g.lastFamily) {
+		g.lastFamily = pick(g.rng, g.families...)
+	}
+	return g.lastFamily
+}
 
 // changeFamily creates a family, or drops it if it exists.
 func (g *generator) changeFamily() {
-	name := pick(g.rng, "one", "two", `"odd" [name] #3`)
+	name := pick(g.rng, familyNames[1:]...)
 	if i := slices.IndexFunc(g.families, func(f *modelFamily) bool { return f.name == name }); i >= 0 {
 		g.dropFamily(g.families[i])
-		if g.oneIn(2) {
+		if !g.oneIn(3) {
 			return
 		}
 	}
-	f := g.newFamily(name, g.comparator())
+	if g.scope == exclusive && !g.faulty() { // otherwise an open could not tell which definition to pass
+		g.defineFamily(name, g.comparator())
+	}
+	f := new(*g.definitions[slices.Index(familyNames, name)])
+	g.families = append(g.families, f)
 	g.add("ok", func(s *subject) string {
-		s.families = append(s.families, f)
-		opts := s.familyOptions(f)
-		_, err := s.db.CreateFamily(name, &opts)
+		opts := s.familyOptions(f, s.options)
+		handle, err := s.db.CreateFamily(name, &opts)
+		if err == nil && (handle.Comparator() == nil) != (f.comparator == nil) {
+			return fmt.Sprint("the comparator is ", handle.Comparator())
+		}
 		return outcome("ok", err)
 	}, "CreateFamily(%s)", f.describe())
 }
@@ -106,34 +120,32 @@ func (f *modelFamily) describe() string {
 // dropFamily drops f, and then uses a batch, a snapshot and the transactions from before the drop.
 // Open iterators must keep working.
 func (g *generator) dropFamily(f *modelFamily) {
-	isDropped := func(other *modelFamily) bool { return other == f }
-	g.families = slices.DeleteFunc(g.families, isDropped)
+	g.families = slices.DeleteFunc(g.families, func(other *modelFamily) bool { return other == f })
 	maps.DeleteFunc(g.state, func(k modelKey, _ modelValue) bool { return k.family == f })
 	writes := []modelWrite{g.newPut(g.families[0]), g.newPut(f)}
+	handle, b, snapshot := g.subject.family(f), g.subject.newBatch(writes), g.subject.db.NewSnapshot()
+	defer snapshot.Close()
 	g.add("ok", func(s *subject) string {
-		handle, b, snapshot := s.family(f), s.newBatch(writes), s.db.NewSnapshot()
-		defer snapshot.Close()
-		if err := s.db.DropFamily(f.name); err != nil {
-			return outcome("", err)
-		}
-		s.families = slices.DeleteFunc(s.families, isDropped)
-		_, snapshotErr := snapshot.In(handle).Get(nil)
-		_, getErr := handle.Get(nil)
-		for i, err := range []error{s.db.Apply(b, nil), snapshotErr, getErr, handle.Put(nil, nil, nil)} {
-			if !errors.Is(err, engine.ErrNoFamily) {
-				return fmt.Sprintf("use %d of the dropped family returned %v", i, err)
-			}
-		}
-		return "ok"
+		s.synced = true
+		return outcome("ok", s.db.DropFamily(f.name))
 	}, "DropFamily(%s)", f.name)
+	for i, use := range []func() error{
+		func() error { return g.subject.db.Apply(b, nil) },
+		func() error { return second(snapshot.In(handle).Get(nil)) },
+		func() error { return second(handle.Get(nil)) },
+		func() error { return handle.Put(nil, nil, nil) },
+	} {
+		g.add(engine.ErrNoFamily.Error(), func(*subject) string { return outcome("ok", use()) }, "use %d of the dropped family", i)
+	}
 	g.commitUsersOf(f)
 }
 
 // failMerge writes an operand that the operator rejects. Reads of the key must fail, also after
-// maintenance, until the key is overwritten.
+// maintenance, until the key is overwritten. The model does not track the operand, so nothing
+// may interrupt these steps or uncover it later.
 func (g *generator) failMerge() {
 	f := g.family()
-	if f.operator != checksumChain {
+	if f.operator != checksumChain || g.faulty() || g.damages {
 		return
 	}
 	k := g.key(f)
@@ -151,13 +163,5 @@ func (g *generator) failMerge() {
 		return fmt.Sprint(errors.Is(err, errInvalidOperand), errors.Is(forward.Close(), errInvalidOperand), errors.Is(backward.Close(), errInvalidOperand))
 	}, "read %s: %.20q", f.name, k)
 	g.write(pick(g.rng, newDelete(f, k), g.newPutOf(f, k, g.value())))
-}
-
-// describeFamilies returns the result that describeFamilies must have.
-func (g *generator) describeFamilies() string {
-	var b strings.Builder
-	for _, f := range g.families {
-		fmt.Fprintf(&b, "family %s\n%s", f.name, describeEntries(g.state.live(modelRange{family: f}, g.now)))
-	}
-	return b.String()
+	g.settle()
 }

@@ -98,7 +98,7 @@ func (e modelEntry) describe(keysOnly bool) string {
 	return describeEntry(e.key, e.value, len(e.value), e.reportedExpiry())
 }
 
-// describeEntries returns the result that describeScan must have.
+// describeEntries returns the result of a scan.
 func describeEntries(entries []modelEntry) string {
 	var b strings.Builder
 	for _, e := range entries {
@@ -150,6 +150,86 @@ func (s modelState) apply(w modelWrite, uncommitted bool) {
 		v.value, v.operandsOnly = w.family.merge(w.key, v.value, w.value), w.family.merge(w.key, v.operandsOnly, w.value)
 		s[k] = v
 	}
+}
+
+// moment is the database after one change of a history.
+type moment struct {
+	families []*modelFamily // in the order of their creation
+	state    modelState
+	writes   []modelWrite // those of the change
+	// inDoubt means that the change has returned an error. Only a crash or a reader in another
+	// process may show it, and only until a later write has succeeded.
+	inDoubt bool
+}
+
+func (m moment) contents(now time.Time) (c dbContents) {
+	for _, f := range m.families {
+		c = append(c, familyContents{f.name, m.state.live(modelRange{family: f}, now)})
+	}
+	return c
+}
+
+func (m moment) hasFamilies(families []*modelFamily) bool {
+	return !slices.ContainsFunc(families, func(f *modelFamily) bool { return !slices.Contains(m.families, f) })
+}
+
+// with returns m after further writes.
+func (m moment) with(writes []modelWrite) moment {
+	m.state = maps.Clone(m.state)
+	for _, w := range writes {
+		m.state.apply(w, false)
+	}
+	return m
+}
+
+// dbContents is the result of a scan of all families.
+type dbContents []familyContents
+
+type familyContents struct {
+	name    string
+	entries []modelEntry
+}
+
+func (c dbContents) names() (names []string) {
+	for _, f := range c {
+		names = append(names, f.name)
+	}
+	return names
+}
+
+// diff describes the first difference between c and want, or returns "" if they are equal.
+func (c dbContents) diff(want dbContents) string {
+	if !slices.Equal(c.names(), want.names()) {
+		return fmt.Sprintf("the families are %q, want %q", c.names(), want.names())
+	}
+	for i, f := range c {
+		a, b := f.entries, want[i].entries
+		for len(a) > 0 && len(b) > 0 && bytes.Equal(a[0].key, b[0].key) && bytes.Equal(a[0].value, b[0].value) &&
+			a[0].reportedExpiry().Equal(b[0].reportedExpiry()) {
+			a, b = a[1:], b[1:]
+		}
+		if len(a)+len(b) > 0 {
+			next := func(entries []modelEntry) string {
+				return cmp.Or(strings.TrimSpace(describeEntries(entries[:min(1, len(entries))])), "no more keys")
+			}
+			return fmt.Sprintf("family %s has %s, want %s", f.name, next(a), next(b))
+		}
+	}
+	return ""
+}
+
+// findMoment returns the last of the moments that has the given contents.
+func findMoment(got dbContents, moments []moment, now time.Time) (moment, error) {
+	var diffs []string
+	for _, m := range slices.Backward(moments) {
+		diff := got.diff(m.contents(now))
+		if diff == "" {
+			return m, nil
+		}
+		diffs = append(diffs, diff)
+	}
+	return moment{}, fmt.Errorf("the contents match none of the %d possible states; from the newest on:\n%s",
+		len(moments), strings.Join(slices.Compact(diffs), "\n"))
 }
 
 // modelWrite is one write, alone or in a batch, a transaction or a table.

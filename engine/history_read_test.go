@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
@@ -23,6 +24,9 @@ func (g *generator) snapshot() {
 		old := s.snapshots[slot]
 		if old == nil {
 			old = s.db.NewSnapshot()
+		}
+		if seq, visible := old.Seq(), s.db.Metrics().VisibleSeq; seq > visible {
+			return fmt.Sprintf("Seq is %d, beyond the visible %d", seq, visible)
 		}
 		s.snapshots[slot] = nil
 		if reopen {
@@ -59,6 +63,10 @@ func (g *generator) snapshotView() modelView {
 	if slot := g.rng.IntN(numSlots); g.snapshots[slot] != nil && !g.oneIn(3) {
 		return modelView{snapshot: slot, txSlot: -1, state: g.snapshots[slot]}
 	}
+	return g.currentView()
+}
+
+func (g *generator) currentView() modelView {
 	return modelView{snapshot: -1, txSlot: -1, state: g.state}
 }
 
@@ -111,7 +119,7 @@ func (g *generator) getIn(view modelView, f *modelFamily, k []byte) {
 		})
 	case n == 4 && view.snapshot < 0 && view.tx == nil:
 		add("Explain", fmt.Sprint(len(v.value)), func(s *subject) (string, error) {
-			x, err := s.family(f).Explain(k)
+			x, err := s.keySpace(f).Explain(k)
 			if err != nil {
 				return "", err
 			}
@@ -129,22 +137,28 @@ func (g *generator) getIn(view modelView, f *modelFamily, k []byte) {
 }
 
 func (g *generator) multiGet() {
-	view, f := g.snapshotView(), g.family()
-	keys := make([][]byte, g.rng.IntN(20))
-	want := ""
+	f, keys := g.family(), make([][]byte, g.rng.IntN(20))
 	for i := range keys {
 		keys[i] = g.key(f)
-		v, _ := view.state.get(f, keys[i], g.now)
-		want += describe(v.value) + "\n"
 	}
-	g.add(want, func(s *subject) string {
-		values, err := s.reader(view, f).(pointReader).MultiGet(keys)
-		got := ""
+	g.multiGetIn(g.view(), f, keys)
+}
+
+func (g *generator) multiGetIn(view modelView, f *modelFamily, keys [][]byte) {
+	var want []string
+	for i := range keys {
+		v, _ := view.state.get(f, keys[i], g.now)
+		view.tx.readKey(f, keys[i], v)
+		want = append(want, describe(v.value))
+	}
+	g.add(strings.Join(want, "\n"), func(s *subject) string {
+		values, err := s.reader(view, f).MultiGet(keys)
+		var got []string
 		for _, v := range values {
-			got += describe(v) + "\n"
+			got = append(got, describe(v))
 		}
-		return outcome(got, err)
-	}, "MultiGet(%s: %.20q) %s", f.name, keys, view)
+		return outcome(strings.Join(got, "\n"), err)
+	}, "MultiGet(%s: %.20q) %s", f.name, keys[:min(len(keys), 20)], view)
 }
 
 // describeEntry summarizes the position of an iterator. The checksum stands for the rest of a long
@@ -176,18 +190,38 @@ func (r modelRange) iterOptions() *engine.IterOptions {
 }
 
 // scan reads a whole range in one direction.
-func (g *generator) scan() {
-	view, r, backward := g.view(), g.scanRange(4), g.oneIn(2)
+func (g *generator) scan() { g.scanIn(g.view(), g.scanRange(4), g.oneIn(2)) }
+
+func (g *generator) scanIn(view modelView, r modelRange, backward bool) {
 	entries := view.state.live(r, g.now)
 	view.tx.read(modelRead{modelRange: r}, entries...)
 	g.add(describeEntries(entries), func(s *subject) string {
-		opts := r.iterOptions()
-		if view.snapshot < 0 {
-			return outcome(describeScan(s.reader(view, r.family).NewIterator(opts), backward))
+		reader, opts := s.reader(view, r.family), r.iterOptions()
+		if view.snapshot >= 0 {
+			reader, opts.Snapshot = s.keySpace(r.family), s.snapshots[view.snapshot]
 		}
-		opts.Snapshot = s.snapshots[view.snapshot]
-		return outcome(describeScan(s.family(r.family).NewIterator(opts), backward))
+		got, err := scanEntries(reader.NewIterator(opts), backward)
+		return outcome(describeEntries(got), err)
 	}, "scan(%s) %s, backward %v", r, view, backward)
+}
+
+// loop reads a whole range with All.
+func (g *generator) loop() {
+	view, r := g.view(), g.scanRange(4)
+	entries := view.state.live(r, g.now)
+	view.tx.read(modelRead{modelRange: r}, entries...)
+	for i, e := range entries {
+		entries[i].modelValue = modelValue{value: e.value}
+	}
+	g.add(describeEntries(entries), func(s *subject) string {
+		var got []modelEntry
+		opts := r.iterOptions()
+		opts.Err = new(error)
+		for key, value := range s.reader(view, r.family).All(opts) {
+			got = append(got, modelEntry{slices.Clone(key), modelValue{value: slices.Clone(value)}})
+		}
+		return outcome(describeEntries(got), *opts.Err)
+	}, "All(%s) %s", r, view)
 }
 
 // modelIterator is the expected state of an open iterator.

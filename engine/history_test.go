@@ -1,33 +1,54 @@
 package engine_test
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// This file generates the random histories of TestMetamorphic. The generator tracks the contents of
-// the database in a map, so each operation carries the result that every configuration must return.
+// This file generates the random histories of TestMetamorphic, and runs each step at once. The
+// generator tracks the contents of the database in a map, from which it predicts every result.
+//
+// To add an operation, write a method of generator and list it in operations. The method chooses
+// its arguments, passes its writes to record, and then calls add with the expected result and the
+// call. The operation then also runs beside a second client, under faults and before crashes.
 
-// randomHistory is a sequence of operations on a new database.
-type randomHistory struct {
-	defaultFamily *modelFamily
-	operations    []operation
+// operation is a kind of step.
+type operation struct {
+	weight int
+	scope  scope
+	run    func()
 }
 
-// operation is one step of a history.
-type operation struct {
-	name string
-	want string
-	run  func(*subject) string
+// scope tells which other calls an operation may overlap.
+type scope int
+
+const (
+	blind     scope = iota // any call, because the contents do not affect the result
+	reading                // the calls that do not change the contents
+	exclusive              // none, apart from those that it starts itself
+)
+
+func (g *generator) operations() []operation {
+	return []operation{
+		{20, blind, g.put}, {6, blind, g.delete}, {4, blind, g.deleteRange}, {8, blind, g.batch}, {5, blind, g.fill},
+		{2, blind, g.overwrite}, {10, blind, g.merge}, {4, blind, g.ingest}, {4, blind, g.changeFamily},
+		{6, blind, g.flush}, {5, blind, g.maintain}, {2, blind, g.changeFaults},
+		{6, reading, g.compareAndSwap}, {15, reading, g.get}, {3, reading, g.multiGet}, {3, reading, g.scan}, {1, reading, g.loop},
+		{3, reading, g.snapshot}, {4, reading, g.newIterator}, {20, reading, g.move}, {8, reading, g.transact}, {1, reading, g.update},
+		{1, exclusive, g.failMerge}, {3, exclusive, g.advanceClock},
+		{4, exclusive, g.readBeside}, {2, exclusive, g.copyBeside}, {2, exclusive, g.writeBeside}, {1, exclusive, g.maintainBeside},
+		{2, exclusive, g.restart}, {2, exclusive, g.damageOpen}, {1, exclusive, g.damageClosed},
+	}
 }
 
 // describe summarizes a value. It distinguishes nil from an empty value.
@@ -50,6 +71,11 @@ func outcome(text string, err error) string {
 	if err == nil {
 		return text
 	}
+	for _, fault := range []error{engine.ErrCorruption, vfs.ErrInjected, engine.ErrNoSpace, engine.ErrStalled} {
+		if errors.Is(err, fault) {
+			return fmt.Sprintf("%v: %v", fault, err)
+		}
+	}
 	for _, known := range []error{engine.ErrNotFound, engine.ErrInvalidArgument, engine.ErrClosed, engine.ErrConflict, engine.ErrNoFamily} {
 		if errors.Is(err, known) {
 			return known.Error()
@@ -65,395 +91,241 @@ const numSlots = 4
 // historyStart is the time on the database's clock at the start of a history.
 var historyStart = time.UnixMilli(1_700_000_000_000)
 
-// generator builds a history.
+// generator builds and runs a history.
 type generator struct {
-	rng       *rand.Rand
-	keys      [][]byte       // the keys that the history uses
-	families  []*modelFamily // in the order of their creation
-	now       time.Time
-	state     modelState
-	snapshots [numSlots]modelState // nil if the slot is unused
-	iterators [numSlots]*modelIterator
-	txs       [numSlots]*modelTx
-	history   []operation
+	subject *subject
+	log     *historyLog
+	seed    uint64
+	source  *rand.PCG
+	rng     *rand.Rand // reads from source
+
+	// The traits of the history. Each history has its own, which reaches states that a uniform mix
+	// rarely does, such as a deep tree without a full compaction.
+	mix       [exclusive + 1][]func() // the operations up to each scope, repeated by weight
+	keys      [][]byte
+	sizes     []int // of values
+	familyRun int   // the mean number of consecutive uses of one family
+	ownBytes  bool  // some values are parts of the database's files
+	pauses    bool  // file operations pause even without a second client
+	ioErrors  bool
+	smallDisk bool
+	damages   bool
+
+	definitions []*modelFamily // the latest for each of familyNames
+	families    []*modelFamily // in the order of their creation
+	lastFamily  *modelFamily
+	now         time.Time
+	state       modelState
+	snapshots   [numSlots]modelState // nil if the slot is unused
+	iterators   [numSlots]*modelIterator
+	txs         [numSlots]*modelTx
+
+	timeline  []moment     // the changes since the database was opened
+	current   int          // index of the last moment that is not in doubt
+	durable   int          // index of the last moment that must survive a power failure
+	staged    []modelWrite // the writes of the next call
+	attempted []modelWrite // all writes so far, including those that have failed
+	fileParts [][]byte     // the results of partOfFile
+	scope     scope        // the widest scope that the next step may have
+	damaged   bool         // a file is damaged and has not been repaired
 }
 
-// generateHistory returns a history of n operations, followed by a check of the whole database.
-func generateHistory(seed uint64, n int) randomHistory {
-	g := &generator{rng: rand.New(rand.NewPCG(seed, 0)), now: historyStart, state: modelState{}}
+func newGenerator(t *testing.T, seed uint64, log *historyLog) *generator {
+	g := &generator{log: log, seed: seed, source: rand.NewPCG(seed, 0), now: historyStart, scope: exclusive}
+	g.rng = rand.New(g.source)
+	s := &subject{config: pick(g.rng, configurations...), rng: g.rng, clock: &testClock{now: g.now}, disk: newFaultyDisk(seed, log)}
+	g.subject = s
 	g.chooseKeys()
-	g.newFamily(engine.DefaultFamily, pick(g.rng, nil, g.comparator()))
+	g.sizes = pick(g.rng, []int{0, 1, 20, 20, 200}, []int{0, 1, 20, 200, 200, 5000}, []int{0, 1, 20, 20, 200, 200, 5000, 5000, 20_000, 70_000})
+	g.familyRun, g.ownBytes, g.pauses = pick(g.rng, 1, 1, 4, 16), g.oneIn(4), g.oneIn(2)
+	if g.oneIn(50) {
+		s.disk.mem, s.root = nil, t.TempDir()
+	} else {
+		g.ioErrors, g.smallDisk, g.damages = g.oneIn(3), g.oneIn(4), g.ownBytes || g.oneIn(2)
+	}
+	if g.smallDisk {
+		s.maxStall = 50 * time.Millisecond
+	}
+	s.dir = s.newPath("db")
+	operations := g.operations()
+	for i := range operations {
+		operations[i].weight *= pick(g.rng, 0, 0, 0, 1, 2, 4)
+	}
+	for _, op := range append(operations, operation{2, blind, g.put}, operation{1, blind, g.flush}, operation{1, reading, g.get}) {
+		for scope := op.scope; scope <= exclusive; scope++ {
+			g.mix[scope] = append(g.mix[scope], slices.Repeat([]func(){op.run}, op.weight)...)
+		}
+	}
+	log.printf("configuration %s; I/O errors %v, small disk %v, damage %v", s.config.name, g.ioErrors, g.smallDisk, g.damages)
+	return g
+}
+
+// run runs the history, and panics with a historyFailure at the first wrong result.
+func (g *generator) run() {
+	g.definitions = make([]*modelFamily, len(familyNames))
+	g.defineFamily(engine.DefaultFamily, pick(g.rng, nil, nil, g.comparator()))
+	for _, name := range familyNames[1:] {
+		g.defineFamily(name, g.comparator())
+	}
+	steps := pick(g.rng, 40, 80, 120)
+	if g.oneIn(50) {
+		steps = 1000
+	}
+	g.resetModel(moment{families: g.definitions[:1], state: modelState{}})
+	g.open(false)
 	for range pick(g.rng, 0, 1, 3, 5) {
-		g.changeFamily()
+		g.try(g.changeFamily)
 	}
-	// Each history has its own mix of operations, and leaves some out entirely. That reaches states
-	// which a uniform mix rarely does, such as a deep tree without a full compaction.
-	var mix []func()
-	for _, kind := range []struct {
-		weight int
-		add    func()
-	}{
-		{20, g.put}, {6, g.delete}, {4, g.deleteRange}, {8, g.batch}, {4, g.fill}, {2, g.overwrite},
-		{12, g.merge}, {1, g.failMerge}, {6, g.compareAndSwap}, {2, g.ingest}, {2, g.advanceClock},
-		{20, g.get}, {3, g.multiGet}, {3, g.scan}, {3, g.snapshot}, {4, g.newIterator}, {25, g.move},
-		{8, g.transact}, {1, g.update}, {6, g.maintain}, {1, g.restart},
-	} {
-		mix = append(mix, slices.Repeat([]func(){kind.add}, kind.weight*pick(g.rng, 0, 1, 1, 2, 2, 4))...)
+	for range steps {
+		g.source.Seed(g.seed, uint64(g.log.steps.Add(1))) // the timing of one step does not change the choice of the next
+		g.step()
 	}
-	mix = append(mix, g.put, g.get, g.maintain)
-	if g.oneIn(2) {
-		mix = append(mix, g.changeFamily)
+	g.try(g.restart)
+	g.heal()
+	checkValues(g, g.subject.db)
+	g.close()
+}
+
+// step runs one random operation. Beside another call it favors writes and maintenance.
+func (g *generator) step() {
+	scope := g.scope
+	if scope == reading && !g.oneIn(4) {
+		scope = blind
 	}
-	if seed%4 == 0 {
-		mix = append(mix, slices.Repeat([]func(){g.backfill}, 1+len(mix)/30)...)
+	g.try(pick(g.rng, g.mix[scope]...))
+	g.subject.disk.stepDone()
+}
+
+// errAbandoned is the value of a panic that ends an operation after an excused error.
+var errAbandoned = errors.New("the operation is abandoned")
+
+// try runs an operation, and reports whether all of its calls have returned the expected result.
+func (g *generator) try(operation func()) (completed bool) {
+	defer func() {
+		if p := recover(); p != nil && p != errAbandoned {
+			panic(p)
+		}
+	}()
+	operation()
+	return true
+}
+
+// add makes a call, and compares its result with want. If a fault excuses the result, add takes
+// back the operation's changes to the model, closes all handles and abandons the operation.
+func (g *generator) add(want string, call func(*subject) string, format string, args ...any) {
+	name, start := fmt.Sprintf(format, args...), time.Now()
+	g.log.printf("%s", name)
+	g.subject.synced = false
+	got := call(g.subject)
+	g.log.printf("  = %.300s", strings.ReplaceAll(got, "\n", "; "))
+	if got != want && !g.excuses(got, time.Since(start)) {
+		g.failf("%s returned\n%s\nwant\n%s", name, got, want)
 	}
-	for len(g.history) < n {
-		pick(g.rng, mix...)()
+	g.extendTimeline(got != want)
+	if got != want {
+		last := g.timeline[g.current]
+		g.families, g.state = slices.Clone(last.families), maps.Clone(last.state)
+		g.closeHandles()
+		if g.scope != blind && g.oneIn(3) {
+			g.checkContents()
+		}
+		panic(errAbandoned)
 	}
-	g.restart()
-	return randomHistory{g.families[0], g.history}
+}
+
+// call is like add, for a call that must return nil.
+func (g *generator) call(name string, call func() error) {
+	g.add("ok", func(*subject) string { return outcome("ok", call()) }, "%s", name)
+}
+
+// extendTimeline records the change that the last call has made or attempted, if any.
+func (g *generator) extendTimeline(failed bool) {
+	writes, doubts := g.staged, g.timeline[g.current+1:]
+	g.staged = nil
+	if len(writes) == 0 && slices.Equal(g.families, g.timeline[g.current].families) {
+		return
+	}
+	g.timeline = append(g.timeline, moment{slices.Clone(g.families), maps.Clone(g.state), writes, failed})
+	if failed {
+		return
+	}
+	g.current = len(g.timeline) - 1
+	if g.subject.synced {
+		g.durable = g.current
+	}
+	for _, m := range doubts {
+		if len(writes) == 0 { // only a write ends the doubt
+			m.families = slices.Clone(g.families)
+			g.timeline = append(g.timeline, m)
+		}
+	}
+}
+
+// resetModel starts a new timeline with the durable moment m.
+func (g *generator) resetModel(m moment) {
+	g.families, g.state = slices.Clone(m.families), maps.Clone(m.state)
+	g.timeline = []moment{{families: m.families, state: m.state}}
+	g.current, g.durable = 0, 0
+}
+
+// excuses reports whether a fault of the history explains the outcome of a call that took the
+// given time.
+func (g *generator) excuses(outcome string, took time.Duration) bool {
+	is := func(err error) bool { return strings.HasPrefix(outcome, err.Error()+": ") }
+	disk := g.subject.disk
+	return (is(vfs.ErrInjected) && disk.hasFailed.Load()) || (is(engine.ErrNoSpace) && disk.wasLimited) ||
+		(is(engine.ErrStalled) && g.smallDisk && took >= g.subject.maxStall) || (is(engine.ErrCorruption) && g.damaged)
+}
+
+// succeeded reports whether err is nil. It ends the history if no fault excuses err.
+func (g *generator) succeeded(call string, err error) bool {
+	result := outcome("ok", err)
+	g.log.printf("%s = %s", call, result)
+	if err != nil && !g.excuses(result, 0) {
+		g.failf("%s: %v", call, err)
+	}
+	return err == nil
+}
+
+// must ends the history if err is not nil.
+func (g *generator) must(call string, err error) {
+	if err != nil {
+		g.failf("%s: %v", call, err)
+	}
+}
+
+func (g *generator) failf(format string, args ...any) {
+	panic(historyFailure{fmt.Errorf(format, args...)})
+}
+
+// Errorf implements require.TestingT.
+func (g *generator) Errorf(format string, args ...any) { g.failf(format, args...) }
+
+// FailNow implements require.TestingT.
+func (g *generator) FailNow() { g.failf("an assertion has failed") }
+
+// match ends the history unless got is one of the moments, and returns that.
+func (g *generator) match(source string, got dbContents, moments ...moment) moment {
+	m, err := findMoment(got, moments, g.now)
+	g.must(source, err)
+	return m
+}
+
+// checkContents compares the whole database with the model, unless a fault prevents that.
+func (g *generator) checkContents() {
+	if got, err := scanFamilies(g.subject.db, nil, g.oneIn(2)); g.succeeded("a scan of all families", err) {
+		g.match("a scan of all families", got, g.timeline[g.current])
+	}
+}
+
+// closeHandles closes all snapshots, iterators and transactions.
+func (g *generator) closeHandles() {
+	clear(g.snapshots[:])
+	clear(g.iterators[:])
+	clear(g.txs[:])
+	g.succeeded("closing the handles", g.subject.closeHandles())
 }
 
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
 
 func (g *generator) oneIn(n int) bool { return g.rng.IntN(n) == 0 }
-
-func (g *generator) add(want string, run func(*subject) string, format string, args ...any) {
-	g.history = append(g.history, operation{fmt.Sprintf(format, args...), want, run})
-}
-
-// chooseKeys selects the key space. It always has the smallest key, keys that are prefixes of one
-// another, and keys that have no shorter separator or successor.
-func (g *generator) chooseKeys() {
-	keys := []string{"", "\x00", "\x00\x00", "a", "a\x00", "a\xff", "b", "\xff", "\xff\xff", strings.Repeat("\xff", engine.DefaultMaxKeyBytes)}
-	prefixes := []string{"a", "b/", "b/" + strings.Repeat("long", 30), "\xff"}
-	for i := range pick(g.rng, 5, 60, 600) {
-		keys = append(keys, fmt.Sprint(pick(g.rng, prefixes...), i))
-	}
-	for _, k := range keys {
-		g.keys = append(g.keys, []byte(k))
-	}
-}
-
-// key returns a key. The first, the last and a few other keys are much more likely than the rest.
-func (g *generator) key(f *modelFamily) []byte {
-	if g.oneIn(6) {
-		return pick(g.rng, f.keys[0], f.keys[len(f.keys)-1], g.keys[0], g.keys[10], g.keys[11])
-	}
-	return pick(g.rng, f.keys...)
-}
-
-// adjacentKeys returns between 1 and n consecutive keys.
-func (g *generator) adjacentKeys(f *modelFamily, n int) [][]byte {
-	i := g.rng.IntN(len(f.keys))
-	return f.keys[i:min(len(f.keys), i+1+g.rng.IntN(n))]
-}
-
-// bounds returns a range, which may be empty. Most ranges are narrow.
-func (g *generator) bounds(f *modelFamily) modelRange {
-	keys := g.adjacentKeys(f, pick(g.rng, 3, 10, 10, len(f.keys)))
-	return modelRange{family: f, lo: keys[0], hi: keys[len(keys)-1]}
-}
-
-// openBounds is like bounds, but sometimes leaves an end open.
-func (g *generator) openBounds(f *modelFamily, oneIn int) modelRange {
-	r := g.bounds(f)
-	if g.oneIn(oneIn) {
-		r.lo = nil
-	}
-	if g.oneIn(oneIn) {
-		r.hi = nil
-	}
-	return r
-}
-
-// value returns a value whose size is one of sizes. Half of the values are compressible.
-func (g *generator) value(sizes ...int) []byte {
-	if sizes == nil {
-		sizes = []int{0, 1, 20, 20, 200, 200, 5000, 5000, 20_000, 70_000}
-	}
-	v := make([]byte, pick(g.rng, sizes...))
-	random := v[:min(len(v), pick(g.rng, 8, len(v)))]
-	var bits uint64
-	for i := range random {
-		if i%8 == 0 {
-			bits = g.rng.Uint64()
-		}
-		random[i] = byte(bits >> (i % 8 * 8))
-	}
-	return v
-}
-
-// ttl returns a TTL and its expiry time for a quarter of the calls, and otherwise zeros.
-func (g *generator) ttl() (time.Duration, time.Time) {
-	if !g.oneIn(4) {
-		return 0, time.Time{}
-	}
-	d := time.Duration(1+g.rng.IntN(8)) * 500 * time.Millisecond
-	return d, g.now.Add(d)
-}
-
-func (g *generator) advanceClock() {
-	d := time.Duration(pick(g.rng, 1, 499, 500, 500, 2000)) * time.Millisecond
-	g.now = g.now.Add(d)
-	g.add("ok", func(s *subject) string {
-		s.clock.advance(d)
-		return "ok"
-	}, "advance the clock by %v", d)
-}
-
-func (g *generator) newPut(f *modelFamily) modelWrite { return g.newPutOf(f, g.key(f), g.value()) }
-
-func (g *generator) newPutOf(f *modelFamily, key, value []byte) modelWrite {
-	ttl, expiry := g.ttl()
-	return modelWrite{family: f, kind: engine.BatchPut, key: key, value: value, expiry: expiry, ttl: pick(g.rng, ttl, 0)}
-}
-
-// newMerge returns a merge, or a put if the family has no operator.
-func (g *generator) newMerge(f *modelFamily, key []byte, sizes ...int) modelWrite {
-	switch f.operator {
-	case nil:
-		return g.newPutOf(f, key, g.value(sizes...))
-	case counterOperator:
-		sizes = []int{8}
-	}
-	return modelWrite{family: f, kind: engine.BatchMerge, key: key, value: g.value(sizes...)}
-}
-
-func newDelete(f *modelFamily, key []byte) modelWrite {
-	return modelWrite{family: f, kind: engine.BatchDelete, key: key}
-}
-
-func newDeleteRange(r modelRange) modelWrite {
-	return modelWrite{family: r.family, kind: engine.BatchDeleteRange, key: r.lo, end: r.hi}
-}
-
-// newWrite returns a write of any kind. Unless it deletes a range, it writes key.
-func (g *generator) newWrite(f *modelFamily, key []byte) modelWrite {
-	switch g.rng.IntN(7) {
-	case 0:
-		return newDelete(f, key)
-	case 1:
-		return newDeleteRange(g.openBounds(f, 6))
-	case 2, 3:
-		return g.newMerge(f, key, 0, 8, 200)
-	}
-	return g.newPutOf(f, key, g.value())
-}
-
-// record commits the writes in the model.
-func (g *generator) record(writes ...modelWrite) {
-	for _, w := range writes {
-		if !w.isRange() || !w.keyRange().empty() {
-			g.noteCommitted(w)
-			g.state.apply(w, false)
-		}
-	}
-}
-
-// write adds a write that is not in a batch.
-func (g *generator) write(w modelWrite) {
-	if !w.expiry.IsZero() {
-		w.ttl = w.expiry.Sub(g.now)
-	}
-	g.record(w)
-	g.add("ok", func(s *subject) string { return outcome("ok", s.write(w)) }, "%s", w)
-}
-
-func (g *generator) apply(writes []modelWrite) {
-	g.record(writes...)
-	g.add("ok", func(s *subject) string { return outcome("ok", s.apply(s.newBatch(writes))) }, "Apply(%s)", describeWrites(writes))
-}
-
-func (g *generator) put() { g.write(g.newPut(g.family())) }
-
-func (g *generator) merge() {
-	f := g.family()
-	g.write(g.newMerge(f, g.key(f), 0, 1, 8, 8, 20, 20, 200, 5000))
-}
-
-// overwrite gives one key many versions or operands.
-func (g *generator) overwrite() {
-	f, mergePercent := g.family(), pick(g.rng, 0, 90, 100)
-	k, writes := g.key(f), make([]modelWrite, 10+g.rng.IntN(60))
-	for i := range writes {
-		if g.rng.IntN(100) < mergePercent {
-			writes[i] = g.newMerge(f, k, 8, 150)
-		} else {
-			writes[i] = g.newPutOf(f, k, g.value(8, 150))
-		}
-	}
-	g.apply(writes)
-}
-
-func (g *generator) delete() {
-	f := g.family()
-	g.write(newDelete(f, g.key(f)))
-}
-
-func (g *generator) deleteRange() {
-	w := newDeleteRange(g.openBounds(g.family(), 10))
-	if w.key == nil || w.end == nil || w.keyRange().empty() || !g.oneIn(20) {
-		g.write(w)
-		return
-	}
-	w.key, w.end = w.end, w.key
-	g.add(engine.ErrInvalidArgument.Error(), func(s *subject) string { return outcome("ok", s.write(w)) }, "%s", w)
-}
-
-// batch applies a random batch, which may span families.
-func (g *generator) batch() {
-	writes := make([]modelWrite, g.rng.IntN(9))
-	for i := range writes {
-		f := g.family()
-		writes[i] = g.newWrite(f, g.key(f))
-	}
-	g.apply(writes)
-}
-
-// fill writes, merges or deletes a run of adjacent keys, so that tables have many blocks and scans
-// meet long runs of tombstones.
-func (g *generator) fill() {
-	f, kind := g.family(), g.rng.IntN(4)
-	var writes []modelWrite
-	for _, k := range g.adjacentKeys(f, 200) {
-		switch kind {
-		case 0:
-			writes = append(writes, newDelete(f, k))
-		case 1:
-			writes = append(writes, g.newMerge(f, k, 20, 90))
-		default:
-			writes = append(writes, g.newPutOf(f, k, g.value(8, 20, 90, 600)))
-		}
-	}
-	g.apply(writes)
-}
-
-func (g *generator) compareAndSwap() {
-	f := g.family()
-	k := g.key(f)
-	current, _ := g.state.get(f, k, g.now)
-	old := pick(g.rng, current.value, current.value, nil, []byte{}, []byte("another value"))
-	swapped := (old == nil) == (current.value == nil) && bytes.Equal(old, current.value)
-	value := pick(g.rng, g.value(), g.value(0, 20), nil)
-	ttl, expiry := g.ttl()
-	if swapped && value == nil {
-		g.record(newDelete(f, k))
-	} else if swapped {
-		g.record(modelWrite{family: f, kind: engine.BatchPut, key: k, value: value, expiry: expiry})
-	}
-	g.add(fmt.Sprint(swapped), func(s *subject) string {
-		ok, err := s.family(f).CompareAndSwap(k, old, value, s.writeOptions(ttl))
-		return outcome(fmt.Sprint(ok), err)
-	}, "CompareAndSwap(%s: %.20q, %s, %s)", f.name, k, describe(old), describe(value))
-}
-
-// ingest ingests up to three tables. Later tables override earlier ones.
-func (g *generator) ingest() {
-	f, tables := g.family(), make([][]modelWrite, 1+g.rng.IntN(3))
-	for i := range tables {
-		if r := g.bounds(f); !r.empty() && g.oneIn(2) {
-			tables[i] = append(tables[i], newDeleteRange(r))
-		}
-		for _, k := range g.adjacentKeys(f, 8) {
-			if g.oneIn(4) {
-				tables[i] = append(tables[i], newDelete(f, k))
-			} else {
-				tables[i] = append(tables[i], modelWrite{family: f, kind: engine.BatchPut, key: k, value: g.value()})
-			}
-		}
-	}
-	g.ingestTables(f, tables)
-}
-
-func (g *generator) ingestTables(f *modelFamily, tables [][]modelWrite) {
-	g.record(slices.Concat(tables...)...)
-	g.add("ok", func(s *subject) string { return outcome("ok", s.ingest(f, tables)) }, "Ingest(%v)", tables)
-}
-
-// backfill closes all handles, and backfills the families that have no merge operator. Writes,
-// ingests, scans and maintenance run meanwhile.
-func (g *generator) backfill() {
-	var puts []modelWrite
-	for _, f := range g.families {
-		if f.operator == nil {
-			for _, k := range g.adjacentKeys(f, 60) {
-				puts = append(puts, g.newPutOf(f, k, g.value(0, 20, 200, 5000)))
-			}
-		}
-	}
-	if len(puts) == 0 {
-		g.changeFamily()
-		return
-	}
-	g.forgetHandles()
-	effective := slices.DeleteFunc(slices.Clone(puts), func(p modelWrite) bool {
-		_, live := g.state.get(p.family, p.key, g.now)
-		return live
-	})
-	start := len(g.history)
-	for range g.rng.IntN(6) {
-		target := pick(g.rng, puts...)
-		w := g.newWrite(target.family, target.key)
-		switch {
-		case w.isOpenRange():
-			continue
-		case w.kind == engine.BatchDelete && g.oneIn(2):
-			g.ingestTables(w.family, [][]modelWrite{{w}})
-		default:
-			g.write(w)
-		}
-		effective = slices.DeleteFunc(effective, func(p modelWrite) bool { return p.family == w.family && w.affects(p.key) })
-		pick(g.rng, g.maintain, g.scan)()
-	}
-	meanwhile := slices.Clone(g.history[start:])
-	g.history = g.history[:start]
-	g.record(effective...)
-	g.add(g.describeFamilies(), func(s *subject) string { return outcome(s.backfill(puts, meanwhile)) }, "Backfill(%s)", describeWrites(puts))
-}
-
-// forgetHandles is the model of subject.closeHandles.
-func (g *generator) forgetHandles() {
-	clear(g.snapshots[:])
-	clear(g.iterators[:])
-	clear(g.txs[:])
-}
-
-// maintain adds an operation that must not change any result. A configuration may skip it.
-func (g *generator) maintain() {
-	r := g.openBounds(g.family(), 4)
-	name, run := "Flush", func(s *subject) error { return s.db.Flush() }
-	switch n := g.rng.IntN(32); {
-	case n < 2:
-		name, run = "Sync", func(s *subject) error { return s.db.Sync() }
-	case n < 4:
-		name, run = "Verify", func(s *subject) error { return s.db.Verify(context.Background()) }
-	case n < 8:
-		name, run = "WaitIdle", func(s *subject) error { return s.db.WaitIdle(context.Background()) }
-	case n == 8:
-		name, run = "Compact all families", func(s *subject) error { return s.db.Compact(nil, nil) }
-	case n < 11:
-		name, run = "Purge "+r.family.name, func(s *subject) error { return s.family(r.family).Purge() }
-	case n < 17:
-		name, run = fmt.Sprintf("Compact(%s)", r), func(s *subject) error { return s.family(r.family).Compact(r.lo, r.hi) }
-	}
-	g.add("ok", func(s *subject) string {
-		if s.rng.Float64() < s.config.skipMaintenance {
-			return "ok"
-		}
-		return outcome("ok", run(s))
-	}, "%s", name)
-}
-
-// restart closes all handles, replaces the database in a way that the configuration chooses, and
-// compares the whole contents.
-func (g *generator) restart() {
-	g.forgetHandles()
-	g.add(g.describeFamilies(), func(s *subject) string {
-		contents, err := s.restart()
-		if err != nil {
-			return err.Error()
-		}
-		return contents
-	}, "restart")
-}

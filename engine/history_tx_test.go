@@ -232,7 +232,10 @@ func (g *generator) end(slot int) {
 		want = "ok"
 		g.record(tx.writes...)
 	}
-	g.add(want, func(s *subject) string { return outcome("ok", s.txs[slot].Commit()) }, "transaction %d Commit", slot)
+	g.add(want, func(s *subject) string {
+		s.txs[slot].SetSync(s.syncPolicy())
+		return outcome("ok", s.txs[slot].Commit())
+	}, "transaction %d Commit", slot)
 }
 
 // commitUsersOf commits the transactions that have used f, which has just been dropped. They must

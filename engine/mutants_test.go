@@ -36,7 +36,7 @@ func TestMutants(t *testing.T) {
 				test = "TestFaultCampaign"
 			}
 			out, _ := exec.Command(self, "-test.run", test+"$", "-test.failfast", "-test.timeout", "5m",
-				"-histories", "50", "-mutant", fmt.Sprint(uint8(m))).CombinedOutput()
+				"-histories", "2000", "-mutant", fmt.Sprint(uint8(m))).CombinedOutput()
 			require.Contains(t, string(out), "--- FAIL: "+test, "the mutant was not detected")
 			t.Logf("%.300s", out)
 		})
