@@ -49,7 +49,7 @@ func (w *world) checkAvailability(c *client) {
 			if w.loadStopped() {
 				return
 			}
-			nodes := slices.DeleteFunc(w.presentNodes(), func(n *node) bool { return n.running == nil || !n.running.isSound() })
+			nodes := slices.DeleteFunc(w.presentNodes(), func(n *node) bool { return n.running == nil || !n.running.isSound(nil) })
 			if len(nodes) == 0 {
 				next()
 				return
@@ -149,7 +149,7 @@ func (t *trial) applies() bool {
 	var left []*process
 	for _, p := range t.witnesses {
 		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] }
-		if p.isSound() && !slices.ContainsFunc(left, isCut) {
+		if p.isSound(t.key) && !slices.ContainsFunc(left, isCut) {
 			left = append(left, p)
 		}
 	}
@@ -184,9 +184,10 @@ func (t *trial) isWitness(id uint64) bool {
 
 // isSound reports whether the process runs, on a machine with a right clock and a working disk. It
 // may be starting. A crash that only loses unsynced writes leaves a node sound.
-func (p *process) isSound() bool {
+func (p *process) isSound(key []byte) bool {
 	n := p.n
-	return !p.dead && !p.paused && !p.stopping && n.harm() == 0 && n.removedAt == 0 && p.w.now >= n.hungUntil && n.space == ampleSpace && n.hasRightClock()
+	return !p.dead && !p.paused && !p.stopping && (n.harm() == 0 || n.isGarbledBeside(key)) && n.removedAt == 0 &&
+		p.w.now >= n.hungUntil && n.space == ampleSpace && n.hasRightClock()
 }
 
 func (n *node) hasRightClock() bool {

@@ -53,7 +53,7 @@ func TestPlantedRefusals(t *testing.T) {
 	for space, excused := range map[core.Space]bool{core.SpaceData: true, core.SpaceVersion: false} {
 		s := newScript(t, core.SyncNow)
 		s.writeAll()
-		s.a.garbleEntry(s.a.entriesIn(space)[0])
+		s.a.garbleEntry(s.a.entriesIn(space)[0], false)
 		s.a.process.checkAnswer(s.key, 0, core.ErrDamaged)
 		require.Equal(t, excused, len(s.history.violations) == 0)
 		s.a.process.checkAnswer([]byte("another key"), 0, core.ErrDamaged)

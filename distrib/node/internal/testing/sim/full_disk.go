@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -22,6 +23,46 @@ func (w *world) fillDisk(n *node, duration time.Duration) {
 	n.space = max(n.space, space(1+w.rng.IntN(int(noSpace))))
 	w.count("full disk", []string{lowSpace: "low space", reserveOnly: "only the reserve", noSpace: "no space"}[n.space])
 	w.afterHold(2*duration, func() { n.space = ampleSpace })
+}
+
+// keepDiskFull leaves one disk full after all other faults have ended, and may strike one more
+// node. The other nodes must recover and receive their hints meanwhile.
+func (w *world) keepDiskFull() {
+	full := w.victim()
+	// A rebuild may have to wait for another rebuild, and so for space.
+	applies := func() bool { return full.healthy() && w.pendingRemedy() == "" }
+	if !slices.Contains(w.storageFaults, fullDisk) || !applies() {
+		return
+	}
+	full.space = []space{lowSpace, reserveOnly}[w.rng.IntN(2)]
+	w.trace("disk stays full", full.id, uint64(full.space))
+	if n := w.victim(); n != full {
+		w.inject([]fault{crash, wipe, corrupt}[w.rng.IntN(3)], n)
+	}
+	for end := w.now + time.Minute; applies() && w.pendingBeside(full) != ""; w.run(w.now + 500*time.Millisecond) {
+		if w.now > end {
+			w.history.violation(w, "while only the disk of %s is full, %s", full.name(), w.pendingBeside(full))
+			break
+		}
+	}
+	full.space = ampleSpace
+}
+
+// pendingBeside returns work that does not need the space of a full node, or "".
+func (w *world) pendingBeside(full *node) string {
+	for _, n := range w.presentNodes() {
+		if !n.healthy() {
+			return n.name() + " does not recover"
+		}
+		for _, key := range w.keys {
+			for _, owner := range w.owners(key) {
+				if owner != full && w.meta.topology.Change == nil && len(recordOn(n.store, core.HintPrefix(owner.id), key)) > 0 {
+					return n.name() + " does not deliver its hints to " + owner.name()
+				}
+			}
+		}
+	}
+	return ""
 }
 
 // nodeDisk implements server.Disk.

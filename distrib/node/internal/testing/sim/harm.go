@@ -30,6 +30,8 @@ const (
 // account is the simulator's record of one node.
 type account struct {
 	harms harm
+	// onlyGarbled means that the harms consist of undecodable entries.
+	onlyGarbled bool
 	// lossAccepted means that a forced recovery has begun since the node lost its store.
 	lossAccepted bool
 
@@ -55,6 +57,7 @@ func (n *node) harm() harm {
 // suffer records a harm. The caller must already have stopped the node or damaged its store.
 func (n *node) suffer(h harm) {
 	n.harms |= h
+	n.onlyGarbled = false
 	n.w.harmsDone++
 	if d := n.w.disaster; d != nil && h&dataLoss != 0 {
 		delete(d.intact, n)

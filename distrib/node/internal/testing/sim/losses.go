@@ -127,7 +127,7 @@ func (h *history) onAcknowledged(w *world, op *operation) {
 // node, n may have delivered the last copy of a write before it learned of the removal.
 func (h *history) onDelete(n *node, storeKey, old []byte) {
 	w := n.w
-	if storeKey[0] != byte(core.SpaceHint) || old == nil || isGarbled(old) || !n.isSurvivor() {
+	if storeKey[0] != byte(core.SpaceHint) || old == nil || isGarbled(storeKey, old) || !n.isSurvivor() {
 		return
 	}
 	for _, target := range w.nodes {

@@ -165,6 +165,7 @@ func Run(o Options) *Result {
 	w.injectLastFault()
 	w.awaitTrial()
 	w.heal()
+	w.keepDiskFull()
 	w.run(max(w.now, w.lastAttemptAt))
 	w.awaitQuiescence()
 	w.checkWatchers()

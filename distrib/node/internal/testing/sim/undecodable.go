@@ -13,12 +13,24 @@ import (
 )
 
 // An undecodable entry has valid checksums, so only the node's decoders can find it. The simulator
-// puts garbage in front of the value. Its checks then see either the old value, or no entry.
+// puts garbage in front of the value. Its checks then see either the old value, or no entry. A
+// record may instead get a copy with a flipped bit in its token.
 
 // garbage is neither a varint nor the number of a format.
 var garbage = bytes.Repeat([]byte{0xff}, 11)
 
-func isGarbled(value []byte) bool { return bytes.HasPrefix(value, garbage) }
+func isGarbled(storeKey, value []byte) bool {
+	return bytes.HasPrefix(value, garbage) || (value != nil && isMisplaced(storeKey))
+}
+
+// isMisplaced reports whether the store key of a record has the wrong token.
+func isMisplaced(storeKey []byte) bool {
+	if storeKey[0] != byte(core.SpaceData) {
+		return false
+	}
+	token, key, _, err := core.ParseKey(core.DataPrefix(), storeKey)
+	return err == nil && token != ring.TokenOf(key).Hi
+}
 
 // isDerived reports whether a node can compute an entry again from its own records.
 func isDerived(storeKey []byte) bool {
@@ -37,7 +49,7 @@ func (w *world) garble(n *node) {
 	storeKey := entries[w.rng.IntN(len(entries))]
 	for _, o := range w.presentNodes() {
 		if (isDerived(storeKey) && (o == n || w.chance(700))) || (o == n && w.canHarm(n, corrupted)) {
-			o.garbleEntry(storeKey)
+			o.garbleEntry(storeKey, storeKey[0] == byte(core.SpaceData) && w.chance(300))
 		}
 	}
 }
@@ -57,19 +69,26 @@ func (n *node) entriesIn(space core.Space) (entries [][]byte) {
 	return entries
 }
 
-func (n *node) garbleEntry(storeKey []byte) {
+func (n *node) garbleEntry(storeKey []byte, misplace bool) {
 	value, err := legible{n.store}.Get(storeKey)
 	if err != nil || n.corruption != nil {
 		return
 	}
-	n.w.trace("garbled", n.id, uint64(storeKey[0]), storeKey)
 	n.w.count("undecodable entry", spaceNames[core.Space(storeKey[0])])
-	before := copyOf(n.store)
-	n.plant([]core.Op{{Key: storeKey, Value: slices.Concat(garbage, value)}})
+	if misplace {
+		storeKey = bytes.Clone(storeKey)
+		storeKey[1+n.w.rng.IntN(8)] ^= 1 << n.w.rng.IntN(8)
+	} else {
+		value = slices.Concat(garbage, value)
+	}
+	n.w.trace("garbled", n.id, uint64(storeKey[0]), storeKey)
+	before, only := copyOf(n.store), n.harm() == 0 || n.onlyGarbled
+	n.plant([]core.Op{{Key: storeKey, Value: value}})
 	n.w.history.recordLosses(n, diskLoss, before, n.store)
 	n.garbled = append(slices.DeleteFunc(n.garbled, func(k []byte) bool { return bytes.Equal(k, storeKey) }), storeKey)
 	if !isDerived(storeKey) {
 		n.suffer(corrupted)
+		n.onlyGarbled = only
 	}
 }
 
@@ -90,7 +109,7 @@ func (n *node) plant(ops []core.Op) {
 func (n *node) garbledIn(disk core.Store) [][]byte {
 	return slices.DeleteFunc(slices.Clone(n.garbled), func(storeKey []byte) bool {
 		value, _ := disk.Get(storeKey) // a missing entry is not garbled
-		return !isGarbled(value)
+		return !isGarbled(storeKey, value)
 	})
 }
 
@@ -101,10 +120,19 @@ func (n *node) hasGarbledData() bool {
 	return slices.ContainsFunc(n.garbled, isData) && slices.ContainsFunc(slices.Concat(n.garbledIn(n.store), n.garbledIn(n.store.Crash(0))), isData)
 }
 
+// isGarbledBeside reports whether the node's only harms are undecodable entries of other tokens.
+func (n *node) isGarbledBeside(key []byte) bool {
+	return n.onlyGarbled && !slices.ContainsFunc(n.garbled, func(storeKey []byte) bool {
+		token, _, _, err := core.ParseKey(storeKey[:1], storeKey)
+		return err == nil && !isDerived(storeKey) && token == ring.TokenOf(key).Hi
+	})
+}
+
 // ungarble restores the undecodable entries in a copy of the node's store.
 func (n *node) ungarble(disk *storetest.Mem) {
 	for _, storeKey := range n.garbledIn(disk) {
-		mustNot(disk.Apply([]core.Op{{Key: storeKey, Value: must(disk.Get(storeKey))[len(garbage):]}}, core.SyncLater))
+		value := bytes.TrimPrefix(must(disk.Get(storeKey)), garbage)
+		mustNot(disk.Apply([]core.Op{{Key: storeKey, Value: value, Delete: isMisplaced(storeKey)}}, core.SyncLater))
 	}
 }
 
@@ -112,9 +140,10 @@ func (n *node) ungarble(disk *storetest.Mem) {
 // the periodic repair eventually would. The node must find hints and digests by itself.
 func (p *process) readGarbled() {
 	for _, storeKey := range p.n.garbledIn(p.n.store) {
-		if token, key, _, err := core.ParseKey(storeKey[:1], storeKey); err == nil && p.w.healing {
-			_, _ = p.Data.Register(key) // the replica reports the entry
-			_, _ = p.Data.Keys(&core.KeysRequest{First: token, Last: token, Content: core.ListVersions, Limit: math.MaxInt})
+		if token, _, _, err := core.ParseKey(storeKey[:1], storeKey); err == nil && p.w.healing {
+			for _, content := range []core.Content{core.ListVersions, core.ListRecords, core.ListRegisters} {
+				_, _ = p.Data.Keys(&core.KeysRequest{First: token, Last: token, Content: content, Limit: math.MaxInt}) // the replica reports the entry
+			}
 		}
 	}
 }
@@ -148,7 +177,7 @@ type legible struct{ core.Store }
 
 func (s legible) Get(key []byte) ([]byte, error) {
 	value, err := s.Store.Get(key)
-	if isGarbled(value) {
+	if isGarbled(key, value) {
 		return nil, core.ErrNotFound
 	}
 	return value, err
@@ -156,7 +185,7 @@ func (s legible) Get(key []byte) ([]byte, error) {
 
 func (s legible) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
 	return s.Store.Scan(lower, upper, func(key, value []byte) error {
-		if isGarbled(value) {
+		if isGarbled(key, value) {
 			return nil
 		}
 		return visit(key, value)
