@@ -3,12 +3,14 @@ package damage
 import (
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
 // TestTokens compares the set operations with their definitions, at both ends of the token space.
@@ -59,4 +61,17 @@ func TestWholeHints(t *testing.T) {
 	whole, tokens := wholeHints(KeyRange{hint(5), hint(9)})
 	require.Equal(t, KeyRange{lower, upper}, whole)
 	require.Equal(t, ring.Span{First: 5, Last: 9}, tokens)
+}
+
+func TestWholeHintsSparesPartition(t *testing.T) {
+	hint := func(name string) []byte {
+		key := (&core.Namespace{Name: "o", Ordered: true}).Stored([]byte(name))
+		return core.HeadKey(core.HintPrefix(2), ring.TokenOf(key).Hi, key)
+	}
+	value := core.ValueKey(hint("p/b"), vclock.Dot{Counter: 1})
+	for _, entry := range [][]byte{hint("p/b"), value} {
+		whole, _ := wholeHints(KeyRange{entry, append(slices.Clone(entry), 0)})
+		require.True(t, whole.contains(hint("p/b")) && whole.contains(value))
+		require.False(t, whole.contains(hint("p/a")) || whole.contains(hint("p/b0")))
+	}
 }
