@@ -49,9 +49,22 @@ func (w *world) garble(n *node) {
 	storeKey := entries[w.rng.IntN(len(entries))]
 	for _, o := range w.presentNodes() {
 		if (isDerived(storeKey) && (o == n || w.chance(700))) || (o == n && w.canHarm(n, corrupted)) {
-			o.garbleEntry(storeKey, storeKey[0] == byte(core.SpaceData) && w.chance(300))
+			for _, storeKey := range withCollisions(storeKey) {
+				o.garbleEntry(storeKey, storeKey[0] == byte(core.SpaceData) && w.chance(300))
+			}
 		}
 	}
+}
+
+// withCollisions adds the entry of a colliding key to that of a record or a hint. Outside ordered
+// namespaces, a node gives up all keys of a damaged token.
+func withCollisions(storeKey []byte) [][]byte {
+	for i, key := range collidingKeys {
+		if prefix, found := bytes.CutSuffix(storeKey, append(bytes.Clone(key), 0)); found && !isDerived(storeKey) {
+			return [][]byte{storeKey, slices.Concat(prefix, collidingKeys[1-i], []byte{0})}
+		}
+	}
+	return [][]byte{storeKey}
 }
 
 // entriesIn returns the store keys of the heads, registers or digests in a space.
