@@ -38,7 +38,8 @@ func (w *world) newBackup(previous *backupRun) *backupRun {
 }
 
 // backUpLateWrite delivers a write with an old timestamp between two backups, as a hint does after
-// a long outage. The second backup must have it. The cluster must have no clients.
+// a long outage. The second backup must have it, although one owner does not. The cluster must have
+// no clients.
 func (w *world) backUpLateWrite() {
 	first := w.newBackup(nil)
 	if len(w.keys) == 0 || !w.runUnderFaults("a backup", first.export(w)) {
@@ -47,8 +48,12 @@ func (w *world) backUpLateWrite() {
 	key := w.keys[w.rng.IntN(len(w.keys))]
 	id := distrib.OpID{0xff}
 	late := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint32}, Counter: 1}, Value: distrib.Value{Data: id[:], Time: 1}}
-	for _, n := range w.owners(key) {
-		must(n.process.Data.Merge(key, core.Record{late}, core.SyncNow))
+	owners := w.owners(key)
+	stale := owners[w.rng.IntN(len(owners))]
+	for _, n := range owners {
+		if n != stale || len(owners) < numOwners {
+			must(n.process.Data.Merge(key, core.Record{late}, core.SyncNow))
+		}
 	}
 	second := w.newBackup(first)
 	if w.runUnderFaults("an incremental backup", second.export(w)) && !slices.Contains(second.values[string(key)], id) {
