@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/check"
 )
 
@@ -24,6 +25,15 @@ const recoveryTimeout = 25 * time.Second
 // disaster is the state of recoverFromDisaster.
 type disaster struct {
 	intact map[*node]map[string]core.Record // the records of the members that have lost no data
+}
+
+// onLoss is called when n has lost data. A node need not exceed an incarnation of which no record
+// remains.
+func (d *disaster) onLoss(n *node) {
+	delete(d.intact, n)
+	for _, o := range n.w.nodes {
+		o.used = min(o.used, max(must(replica.LastIncarnation(o.store)), slices.Max(o.recordedIncarnations())))
+	}
 }
 
 // canHarm allows any further loss, as long as the nodes can find their cluster, a member remains,
@@ -68,8 +78,9 @@ func (w *world) recoverFromDisaster() {
 			}
 		}
 	}
+	w.disaster = d
 	w.destroy(members[len(intact):], len(intact) == 0)
-	w.disaster, w.healing = d, false
+	w.healing = false
 	if w.chance(600) {
 		w.hitRecoveries(map[*node]string{})
 	}

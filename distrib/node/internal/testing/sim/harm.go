@@ -60,7 +60,7 @@ func (n *node) suffer(h harm) {
 	n.onlyGarbled = false
 	n.w.harmsDone++
 	if d := n.w.disaster; d != nil && h&dataLoss != 0 {
-		delete(d.intact, n)
+		d.onLoss(n)
 	}
 	n.lossAccepted = n.lossAccepted && h&lostStore == 0
 }
@@ -125,7 +125,10 @@ func (n *node) oldCopies() []disk {
 }
 
 // knownIncarnation returns the highest incarnation of n that etcd and all other nodes know of.
-func (n *node) knownIncarnation() uint64 {
+func (n *node) knownIncarnation() uint64 { return slices.Min(n.recordedIncarnations()) }
+
+// recordedIncarnations returns the last incarnation of n according to etcd and each other node.
+func (n *node) recordedIncarnations() []uint64 {
 	recordedIn := func(t *core.Topology) uint64 {
 		if t != nil {
 			for _, m := range slices.Concat(t.Members, t.Joining) {
@@ -136,13 +139,13 @@ func (n *node) knownIncarnation() uint64 {
 		}
 		return 0
 	}
-	known := recordedIn(n.w.meta.topology)
+	list := []uint64{recordedIn(n.w.meta.topology)}
 	for _, o := range n.w.presentNodes() {
 		if o != n {
-			known = min(known, max(recordedIn(o.cached), must(recovery.PeerIncarnation(o.store, n.id))))
+			list = append(list, max(recordedIn(o.cached), must(recovery.PeerIncarnation(o.store, n.id))))
 		}
 	}
-	return known
+	return list
 }
 
 // noteIncarnation follows the incarnation in the node's store. A node that has lost its store takes
@@ -180,6 +183,9 @@ func (p *process) checkStart() {
 	}
 	n.used, n.isOldCopy = self.Incarnation, false
 	n.noteIncarnation()
+	if p.w.clocks != arbitraryClocks && int64(self.Incarnation) > startTime.Add(n.orderedAt).Unix() {
+		p.w.history.violation(p.w, "%s has started incarnation %d, which a later store cannot exceed by its time", n.name(), self.Incarnation)
+	}
 }
 
 // moveStoreAside replaces a store that the node has found to be stale.

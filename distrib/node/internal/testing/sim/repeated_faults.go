@@ -25,10 +25,19 @@ func (w *world) configureRepeatedFaults() {
 // Other peers are down in each round, so they know different parts of the node's past.
 func (w *world) repeatFaults() {
 	target := w.wrongNode
-	favored := slices.DeleteFunc([]fault{wipe, wipe, restore, corrupt, tornTail}, func(fault) bool { return w.chance(600) })
+	favored := slices.DeleteFunc([]fault{wipe, wipe, restore, corrupt, tornTail, lose}, func(fault) bool { return w.chance(600) })
 	favored = append(favored, restart)
 	if w.chance(400) {
 		w.injectFor(outage, w.victim(), w.between(0, 2*w.loadDuration))
+	}
+	if w.chance(400) { // a spare node, which waits to be added and may be lost before that
+		spare := w.add()
+		spare.start()
+		w.after(w.between(0, 2*w.loadDuration), func() {
+			if !w.loadStopped() {
+				w.inject(lose, spare)
+			}
+		})
 	}
 	var round func()
 	round = func() {
