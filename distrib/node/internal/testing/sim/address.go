@@ -18,7 +18,7 @@ func (n *node) setAddr(addr string) {
 // takeAddr returns a new address, or more often the last one that another node has given up.
 func (w *world) takeAddr() string {
 	last := len(w.freeAddrs) - 1
-	if last < 0 || w.chance(300) {
+	if last < 0 || w.chance(200) {
 		return "host" + strconv.FormatUint(w.scheduled, 10)
 	}
 	w.count("operator", "a node takes a used address")

@@ -29,7 +29,8 @@ const (
 
 // account is the simulator's record of one node.
 type account struct {
-	harms harm
+	harms   harm
+	addedAt time.Duration // before then, the node's name may have meant another node
 	// onlyGarbled means that the harms consist of undecodable entries.
 	onlyGarbled bool
 	// lossAccepted means that a forced recovery has begun since the node lost its store.

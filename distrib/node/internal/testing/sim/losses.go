@@ -210,7 +210,7 @@ func (x *write) isComplete() bool { return x.Return != 0 }
 
 // acknowledgedBy reports whether n acknowledged x as an owner.
 func (x *write) acknowledgedBy(n *node) bool {
-	return slices.ContainsFunc(x.acks, func(a *api.Ack) bool { return a.Node == n.name() && a.FallbackFor == "" })
+	return n.addedAt < x.acknowledgedAt() && slices.ContainsFunc(x.acks, func(a *api.Ack) bool { return a.Node == n.name() && a.FallbackFor == "" })
 }
 
 // mayMissTransfer reports whether a new owner may lack x when reads switch to it. That is so if a

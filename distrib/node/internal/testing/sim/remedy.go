@@ -23,6 +23,9 @@ type remedies struct {
 	impatient  bool    // the operator also forces recoveries that no node has asked for
 	mustForce  bool    // a disaster or a refused plan calls for a forced recovery
 	unreplaced []*node // the lost nodes that have no successor yet
+	// removesFirst means that a lost member is removed before its successor starts. Otherwise the
+	// operator waits for a node that can replace it.
+	removesFirst bool
 	// vetted is the value of harmsDone, plus one, for which a node accepted the removal of a dead
 	// node after it had heard from all others.
 	vetted      int
@@ -40,6 +43,7 @@ func (w *world) loseMachine(n *node) {
 		w.remedies.mustForce = true
 	} else {
 		w.remedies.unreplaced = append(w.remedies.unreplaced, n)
+		w.remedies.removesFirst = hasNode(w.meta.topology.Members, n) && w.chance(400)
 	}
 }
 
@@ -75,7 +79,7 @@ func (w *world) attend() {
 // the removal has finished.
 func (w *world) startSuccessor() {
 	r := &w.remedies
-	if len(r.unreplaced) == 0 || int(w.meta.topology.NextID) != len(w.nodes)+1 || w.chance(500) {
+	if len(r.unreplaced) == 0 || int(w.meta.topology.NextID) != len(w.nodes)+1 || (r.removesFirst && w.lostMachine() != nil) || w.chance(700) {
 		return
 	}
 	lost := r.unreplaced[0]
@@ -83,7 +87,7 @@ func (w *world) startSuccessor() {
 	n := w.add()
 	n.setAddr(w.takeAddr())
 	if !w.isListed(lost) {
-		w.count("operator", "a node takes the name of another")
+		w.count("operator", "a node takes a used name")
 		n.label = lost.label
 	}
 	w.trace("successor", n.id, lost.id, n.label, n.addr)
@@ -113,7 +117,7 @@ func (w *world) nextRemedy() command {
 		}
 	case lost != nil && len(waiting) > 0:
 		return w.changeMembers(&api.Change{Kind: string(topology.Replace), Node: lost.name(), Replacement: waiting[0]})
-	case lost != nil:
+	case lost != nil && (r.removesFirst || w.disaster != nil):
 		return w.changeMembers(&api.Change{Kind: string(topology.Leave), Node: lost.name()})
 	case len(t.Members) < numOwners && len(waiting) > 0 && !w.unobserved:
 		return w.changeMembers(&api.Change{Kind: string(topology.Join), Node: waiting[0]})

@@ -139,8 +139,11 @@ func (w *world) countFault(f fault, n *node) {
 	}
 }
 
-// expectFaults requires each fault in each phase.
+// expectFaults requires each fault in each phase, and the operator's rare steps.
 func (w *world) expectFaults() {
+	for _, name := range []string{"a node takes a used name", "a node takes a used address", "a removal is refused", "a lost node is removed"} {
+		w.expect("operator", name)
+	}
 	for phase := range phaseHitRates {
 		for _, name := range faultNames {
 			w.expect("fault while "+phase, name)
