@@ -59,6 +59,30 @@ func (m checkedMetadata) Load(ctx context.Context) (*core.Topology, int64, error
 	return t, revision, nil
 }
 
+// adoptingMetadata makes the node adopt each topology that the rebalancer reads or writes. The
+// rebalancer refuses peers that lack its epoch, and they fetch the topology from the node's view.
+// The watch would not update that view if the store failed first.
+type adoptingMetadata struct {
+	checkedMetadata
+	adopt func(t *core.Topology, revision int64)
+}
+
+func (m adoptingMetadata) Load(ctx context.Context) (*core.Topology, int64, error) {
+	t, revision, err := m.checkedMetadata.Load(ctx)
+	if err == nil {
+		m.adopt(t, 0) // during an outage, t is only the cached topology
+	}
+	return t, revision, err
+}
+
+func (m adoptingMetadata) Update(ctx context.Context, t *core.Topology, revision int64) (int64, error) {
+	revision, err := m.checkedMetadata.Update(ctx, t, revision)
+	if err == nil {
+		m.adopt(t, revision)
+	}
+	return revision, err
+}
+
 // UpdateTopology replaces the stored topology t with next(t) and updates the node's view. next
 // returns nil if no change is needed. If another node changes the topology concurrently,
 // UpdateTopology calls next again. It fails if the store is unavailable, if View.CheckStored

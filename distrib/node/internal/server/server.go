@@ -342,7 +342,7 @@ func (s *Server) checkCertificate() error {
 func (s *Server) rebalancerOptions(background core.Transport) topology.Options {
 	return topology.Options{
 		Self: s.Self().ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
-		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		Meta: adoptingMetadata{s.checkedMetadata(), s.onTopology}, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },

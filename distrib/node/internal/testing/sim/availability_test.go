@@ -7,7 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
 // TestPlantedOutages pairs each excuse for an unavailable key with a case just outside it. The
@@ -55,4 +57,17 @@ func TestPlantedOutages(t *testing.T) {
 			require.Equal(t, test.want == reported, len(s.history.violations) > 0, s.history.violations)
 		})
 	}
+}
+
+// TestDriverSharesItsEpoch checks that peers can fetch each topology that a driver has published,
+// even if etcd never delivers it to a watch.
+func TestDriverSharesItsEpoch(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.maxWatchLag = 1000 * forever
+	s.callNode(s.a, s.changeMembers(&api.Change{Kind: string(topology.Weight), Node: s.b.name(), Weight: 2 * weight}), func(err error) {
+		require.NoError(t, err)
+	})
+	s.until("the change begins", func() bool { return s.meta.topology.Change != nil })
+	s.until("the change ends", func() bool { return s.meta.topology.Change == nil })
+	s.until("a peer has the last epoch", func() bool { return s.c.process.View().Topology.Epoch == s.meta.topology.Epoch })
 }
