@@ -89,7 +89,7 @@ func (s *Repairer) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 	if mode == recovery.RebuildFromAll && !(s.epochPropagated() && s.canRebuildRecords(ctx, recovery.Complete)) {
 		return
 	}
-	rebuilt, _ := s.repairDirty(ctx, s.ownedRanges(), mode)
+	rebuilt, _ := s.repairDirty(ctx, s.rangesToRebuild(), mode)
 	if rebuilt && s.registersFollowRecords() && s.state().CanAccept() {
 		_ = s.finishRegisters(ctx) // after the rebuild, restoreRegisters retries and reports a failure
 	}
@@ -105,6 +105,18 @@ func (s *Repairer) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 	if err == nil {
 		s.opts.Logger.Info("rebuild complete: the node has copied the records of the other replicas and now serves reads")
 	}
+}
+
+func (s *Repairer) rangesToRebuild() []ring.Span {
+	s.caughtUpMu.Lock()
+	defer s.caughtUpMu.Unlock()
+	return damage.Tokens(s.ownedRanges()).Without(s.caughtUp)
+}
+
+func (s *Repairer) markCaughtUp(r ring.Span) {
+	s.caughtUpMu.Lock()
+	defer s.caughtUpMu.Unlock()
+	s.caughtUp = s.caughtUp.With(r)
 }
 
 // defersDecisions reports whether a repair leaves spreadDecisions until after the rebuild. That
@@ -142,6 +154,9 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 		s.logError("failed to record the result of a repair", s.endRepair(r, left))
 		if len(left) > 0 {
 			anyLeft.Store(true)
+		}
+		if own && mode == recovery.RebuildFromLive {
+			s.markCaughtUp(r)
 		}
 		if own {
 			progress(r.Share(), bytes)

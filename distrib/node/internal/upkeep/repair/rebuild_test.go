@@ -50,6 +50,33 @@ func TestRebuildNeedsAPeer(t *testing.T) {
 	require.Zero(t, s.opts.Dirty.Count())
 }
 
+// flakyTransport fails every tenth comparison.
+type flakyTransport struct {
+	core.Transport
+	calls atomic.Int64
+}
+
+func (f *flakyTransport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if f.calls.Add(1)%10 == 0 {
+		return nil, context.DeadlineExceeded
+	}
+	return f.Transport.RangeHashes(ctx, to, r)
+}
+
+// While an owner is down, all ranges stay dirty. The rebuild must still end if no attempt succeeds
+// for all of them.
+func TestRebuildKeepsProgressBesideDeadNode(t *testing.T) {
+	c, mode := newCluster(t, 3, 3), recovery.RebuildFromLive
+	s := c.start(1)
+	s.opts.Transport = &flakyTransport{Transport: c}
+	require.NoError(t, errors.Join(s.Recovery.SetRebuild(mode), s.opts.Dirty.MarkRange(wholeRing)))
+	for attempts := 0; s.state().Rebuild == mode; attempts++ {
+		require.Less(t, attempts, 50)
+		s.tryRebuild(t.Context(), mode)
+	}
+	require.Equal(t, 1<<16, s.opts.Dirty.Count())
+}
+
 // TestRebuildIgnoresDeadNode checks that the replacement of a dead node does not wait for that node
 // to learn the topology. The change in turn waits for the rebuild.
 func TestRebuildIgnoresDeadNode(t *testing.T) {

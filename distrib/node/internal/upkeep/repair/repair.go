@@ -29,6 +29,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -114,6 +115,11 @@ type Repairer struct {
 	delegations      atomic.Int64         // the ranges that other nodes have delegated to this one
 
 	passFailure atomic.Pointer[error] // the latest error in the current call of repairDirty
+
+	// caughtUp has the tokens that a rebuild after a crash has finished. They stay dirty while an
+	// owner is down, so one failed request would otherwise make the rebuild start over.
+	caughtUpMu sync.Mutex
+	caughtUp   damage.Tokens
 
 	lostRanges   atomic.Int64
 	awaited      atomic.Value // a string; see AwaitedOwners
