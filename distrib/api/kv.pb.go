@@ -2097,8 +2097,11 @@ type ScanRequest struct {
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// As in GetRequest. A scan with keys_only does not need it.
 	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// As in GetRequest, for every key whose replicas differ, including deleted ones. A node of release
+	// 0.3.0 ignores it.
+	Repair        bool `protobuf:"varint,13,opt,name=repair,proto3" json:"repair,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
@@ -2218,6 +2221,13 @@ func (x *ScanRequest) GetNamespace() string {
 func (x *ScanRequest) GetAcceptCollections() bool {
 	if x != nil {
 		return x.AcceptCollections
+	}
+	return false
+}
+
+func (x *ScanRequest) GetRepair() bool {
+	if x != nil {
+		return x.Repair
 	}
 	return false
 }
@@ -3516,7 +3526,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x0fBatchPutRequest\x12*\n" +
 	"\x04puts\x18\x01 \x03(\v2\x16.cambium.v1.PutRequestR\x04puts\"I\n" +
 	"\x10BatchPutResponse\x125\n" +
-	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xef\x02\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\x87\x03\n" +
 	"\vScanRequest\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\x12'\n" +
@@ -3532,7 +3542,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"known_tags\x18\v \x03(\x06R\tknownTags\x12\x1c\n" +
 	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12-\n" +
-	"\x12accept_collections\x18\f \x01(\bR\x11acceptCollections\"[\n" +
+	"\x12accept_collections\x18\f \x01(\bR\x11acceptCollections\x12\x16\n" +
+	"\x06repair\x18\r \x01(\bR\x06repair\"[\n" +
 	"\fScanResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\x06R\bposition\"\xbf\x01\n" +

@@ -1528,6 +1528,16 @@ func (m *ScanRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x7a
 	}
+	if m.Repair {
+		i--
+		if m.Repair {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x68
+	}
 	if m.AcceptCollections {
 		i--
 		if m.AcceptCollections {
@@ -3319,6 +3329,9 @@ func (m *ScanRequest) SizeVT() (n int) {
 		n += 1 + protohelpers.SizeOfVarint(uint64(len(m.KnownTags)*8)) + len(m.KnownTags)*8
 	}
 	if m.AcceptCollections {
+		n += 2
+	}
+	if m.Repair {
 		n += 2
 	}
 	l = len(m.Namespace)
@@ -7888,6 +7901,26 @@ func (m *ScanRequest) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.AcceptCollections = bool(v != 0)
+		case 13:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Repair", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Repair = bool(v != 0)
 		case 15:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Namespace", wireType)

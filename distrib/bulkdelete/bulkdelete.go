@@ -50,6 +50,7 @@ func Scan(ctx context.Context, c *client.Client, o client.ScanOptions) (*List, e
 	l := &List{client: c, file: file}
 	buffer := bufio.NewWriter(file)
 	encoder := gob.NewEncoder(buffer)
+	o.Repair = true
 	err = c.Scan(ctx, o, func(item *client.Item) error {
 		l.Keys++
 		return encoder.Encode(listedKey{item.Key, item.Context})

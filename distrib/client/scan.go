@@ -40,6 +40,9 @@ type ScanOptions struct {
 	// KeysOnly leaves Item.Siblings and Item.Context empty, so only Item.Key and Item.Found are
 	// meaningful.
 	KeysOnly bool
+	// Repair is as in GetOptions, for every key whose replicas differ. Without it, the scan may
+	// omit a key that only a minority has deleted, and a later read may still find that key.
+	Repair bool
 }
 
 // ScansWholeCluster reports whether a scan with the options o is valid, but not within one
@@ -157,7 +160,7 @@ func (c *Client) scanNode(
 	stream, err := api.NewKVClient(conn).Scan(ctx, &api.ScanRequest{
 		Namespace: c.opts.Namespace, First: o.First, Last: o.Last, After: o.After, Prefix: o.Prefix, Level: o.Level.toProto(),
 		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Start: o.Start, End: o.End, Reverse: o.Reverse, KnownTags: scanTags(known),
-		AcceptCollections: true,
+		AcceptCollections: true, Repair: o.Repair,
 	}, grpc.ForceCodecV2(rpcutil.Codec{}))
 	for err == nil {
 		var m *api.ScanResponse

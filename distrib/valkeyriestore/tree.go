@@ -19,9 +19,9 @@ func prefixOf(directory string) []byte {
 	return nil
 }
 
-// children returns the keys below a directory, in order.
-func (s *kv) children(ctx context.Context, directory string) (items []*client.Item, err error) {
-	for item, err := range s.client.All(ctx, client.ScanOptions{Prefix: prefixOf(directory)}) {
+// children returns the keys below a directory, in order. repair is as in client.ScanOptions.
+func (s *kv) children(ctx context.Context, directory string, repair bool) (items []*client.Item, err error) {
+	for item, err := range s.client.All(ctx, client.ScanOptions{Prefix: prefixOf(directory), Repair: repair}) {
 		if err != nil {
 			return nil, err
 		}
@@ -36,7 +36,7 @@ func (s *kv) children(ctx context.Context, directory string) (items []*client.It
 
 // List implements store.Store. Listing the root reads the whole cluster.
 func (s *kv) List(ctx context.Context, directory string, _ *store.ReadOptions) ([]*store.KVPair, error) {
-	items, err := s.children(ctx, directory)
+	items, err := s.children(ctx, directory, false)
 	if err == nil && len(items) == 0 && prefixOf(directory) != nil {
 		_, err = s.Get(ctx, directory, nil) // an empty directory exists if it has a key of its own
 	}
@@ -49,7 +49,7 @@ func (s *kv) List(ctx context.Context, directory string, _ *store.ReadOptions) (
 // DeleteTree implements store.Store. It reads all keys before it deletes the first, and keeps those
 // that have been written since. A write that changes only the length of a TTL does not count.
 func (s *kv) DeleteTree(ctx context.Context, directory string) error {
-	items, err := s.children(ctx, directory)
+	items, err := s.children(ctx, directory, true)
 	if err == nil && prefixOf(directory) != nil {
 		var own *client.Item
 		if own, err = s.read(ctx, directory); err == nil && own.Found() {

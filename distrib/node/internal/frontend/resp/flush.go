@@ -168,11 +168,12 @@ func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err er
 	return latest, firstWrong, err
 }
 
-// scanCovered visits the keys that have a value that cutoff covers.
+// scanCovered visits the keys that have a value that cutoff covers. It repairs the replicas,
+// because a write on a minority must not hide a version that other quorums still read.
 func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.ScanEntry) error) error {
 	ctx := admission.WithContinuation(service.WithCutoff(f.server.closing, cutoff))
 	for _, name := range f.namespaces {
-		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix), AcceptCollections: true}
+		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix), AcceptCollections: true, Repair: true}
 		if err := f.scan(ctx, q, func(e *api.ScanEntry) error { return visit(location{name, string(e.Key)}, e) }); err != nil {
 			return err
 		}

@@ -33,8 +33,7 @@ type cutoffKey struct{}
 
 // WithCutoff returns a context for a bulk deletion in this process.
 //
-// A scan then returns only the versions that c covers, and their context. It repairs the replicas
-// that differ, because a write on a minority must not hide a version that other quorums still read.
+// A scan then returns only the versions that c covers, and their context.
 //
 // An eventual delete replaces only its context, and takes c as its timestamp. It therefore loses to
 // later writes under last-write-wins too.

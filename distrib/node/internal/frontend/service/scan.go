@@ -86,7 +86,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 		p.visit = visit
 		p.cutoff = cutoffOf(stream.Context())
 		p.clusterTime = s.opts.Time.Wall
-		o.Repair = p.cutoff != 0
+		o.Repair = q.GetRepair()
 		memory := s.opts.Memory.Reservation()
 		defer memory.Release()
 		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes

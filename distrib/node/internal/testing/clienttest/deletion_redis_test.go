@@ -112,10 +112,10 @@ func (n *redisNode) Send(ctx context.Context, to uint64, q resp.Announcement) (r
 
 // redisClient sends one command at a time to a node, and reconnects after a restart.
 type redisClient struct {
-	node    *redisNode
-	setup   []string // the commands that start each connection
-	conn    net.Conn // nil until the next command
-	replies *bufio.Reader
+	node             *redisNode
+	level, namespace string
+	conn             net.Conn // nil until the next command
+	replies          *bufio.Reader
 }
 
 // do returns a reply as text, and "" for a null.
@@ -141,7 +141,7 @@ func (c *redisClient) connect() (err error) {
 		return err
 	}
 	c.replies = bufio.NewReader(c.conn)
-	for _, command := range c.setup {
+	for _, command := range []string{fmt.Sprintf("CAMBIUM.NAMESPACE %q", c.namespace), "CAMBIUM.CONSISTENCY " + c.level} {
 		if _, err := c.exchange(command); err != nil {
 			c.close()
 			return err

@@ -177,7 +177,7 @@ func (r *deletionRun) start(t *testing.T, s *simulatedCluster) {
 			s.delay[from][to].Store(int64(upTo(rng, r.latency)))
 		}
 	}
-	c := r.connect(1)
+	c := r.connect(1, r.level)
 	defer c.close()
 	for i := range r.keys {
 		r.execute(c, opSet, keyName(i))
@@ -192,15 +192,15 @@ func (r *deletionRun) start(t *testing.T, s *simulatedCluster) {
 	}
 }
 
-func (r *deletionRun) connect(node uint64) *redisClient {
-	c := &redisClient{node: r.redis[node], setup: []string{"CAMBIUM.CONSISTENCY " + r.level, fmt.Sprintf("CAMBIUM.NAMESPACE %q", r.namespace)}}
+func (r *deletionRun) connect(node uint64, level string) *redisClient {
+	c := &redisClient{node: r.redis[node], level: level, namespace: r.namespace}
 	_ = c.connect() // the first command tries again
 	return c
 }
 
 // runWriter leaves a quarter of the keys unwritten. Their absence can only be due to a deletion.
 func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
-	c := r.connect(node)
+	c := r.connect(node, r.level)
 	defer c.close()
 	for think := r.think; !r.ended.Load(); think += time.Millisecond { // bounds the cost of a slow deletion
 		time.Sleep(upTo(rng, think))
@@ -228,6 +228,9 @@ func (r *deletionRun) execute(c *redisClient, kind opKind, key string) {
 	}
 	reply, result, err := c.do(command)
 	o.value, _ = strconv.ParseUint(reply, 10, 64) // 0 for a null
+	if c.level == "one" && result == succeeded {  // that level promises no order
+		result = inDoubt
+	}
 	r.finish(o, result, err)
 }
 
@@ -264,9 +267,9 @@ func (r *deletionRun) finish(o *operation, result outcome, err error) {
 
 // runDeleter runs one deletion. Only faults that come and go may make it fail.
 func (r *deletionRun) runDeleter(rng *rand.Rand) {
-	c := r.connect(1 + rng.Uint64N(r.nodes-1))
+	c := r.connect(1+rng.Uint64N(r.nodes-1), r.level)
 	defer c.close()
-	time.Sleep(upTo(rng, 3*time.Second))
+	time.Sleep(upTo(rng, oneOf(rng, 2*time.Second, 8*time.Second)))
 	o := r.begin(r.deleter, "", c.node.id)
 	var err error
 	switch r.deleter {
@@ -339,11 +342,17 @@ func (r *deletionRun) injectFaults(rng *rand.Rand) {
 		}
 		name := oneOf(rng, slices.Sorted(maps.Keys(faults))...)
 		duration := upTo(rng, oneOf(rng, time.Second, 5*time.Second, 15*time.Second))
+		weak := r.connect(n.id, "one")
 		r.mu.Lock()
 		r.log = append(r.log, fmt.Sprintf("%9.3fs for %v: %s, n%d, peer n%d, delay %v", time.Since(r.began).Seconds(), duration, name, n.id, peer, delay))
 		r.mu.Unlock()
 		faults[name](true)
-		time.Sleep(duration)
+		ends := time.Now().Add(duration)
+		for range rng.IntN(5) { // the fault may keep these writes on a minority
+			r.execute(weak, oneOf(rng, opSet, opDel), keyName(rng.IntN(r.keys)))
+		}
+		weak.close()
+		time.Sleep(time.Until(ends))
 		faults[name](false)
 	}
 }
