@@ -106,6 +106,9 @@ func (r *walReplayer) run(names []string) error {
 			return fmt.Errorf("check that the writer has kept the last WAL segment: %w", err)
 		}
 	}
+	if r.besideWriter && r.gap && r.db.manifestChanged() { // the writes in between are in new tables
+		return errors.New("the writer has replaced its WAL: try again")
+	}
 	if err := r.replayBacklog(math.MaxUint64); err != nil {
 		return err
 	}
