@@ -395,19 +395,24 @@ func TestOpenRefusesWrongComparatorOrOperator(t *testing.T) {
 // The intact start of a damaged manifest or mirror may still have a family that was dropped later.
 func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 	for _, pattern := range []string{"MANIFEST-*", "CAMBIUM-MIRROR"} {
-		fs := vfs.NewMem()
-		db := open(t, "db", small(fs))
-		require.NoError(t, second(db.CreateFamily("old", &engine.FamilyOptions{Comparator: caseInsensitive})))
-		name := filesLike(t, fs, "db", pattern)[0]
-		end := int64(len(contentsOf(t, fs, name)))
-		require.NoError(t, db.DropFamily("old"))
-		put(t, db, "a=1")
-		require.NoError(t, errors.Join(db.Flush(), db.Close()))
-		fileDamage{name, end + 10, 1}.apply(t, fs)
+		for _, lastEdit := range []bool{false, true} {
+			fs := vfs.NewMem()
+			db := open(t, "db", small(fs))
+			require.NoError(t, second(db.CreateFamily("old", &engine.FamilyOptions{Comparator: caseInsensitive})))
+			name := filesLike(t, fs, "db", pattern)[0]
+			end := int64(len(contentsOf(t, fs, name)))
+			require.NoError(t, db.DropFamily("old"))
+			put(t, db, "a=1")
+			if !lastEdit {
+				require.NoError(t, db.Flush())
+			}
+			require.NoError(t, db.Close())
+			fileDamage{name, end + 10, 1}.apply(t, fs)
 
-		report, err := engine.Repair("db", small(fs))
-		require.NoError(t, err, pattern)
-		require.Empty(t, report.Ranges, pattern)
-		requireStored(t, "db", fs, "a=1")
+			report, err := engine.Repair("db", small(fs))
+			require.NoError(t, err, "%s, last edit: %v", pattern, lastEdit)
+			require.Empty(t, report.Ranges, pattern)
+			requireStored(t, "db", fs, "a=1")
+		}
 	}
 }

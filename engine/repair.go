@@ -192,6 +192,9 @@ func (r *repairer) check() ([]error, error) {
 	opts := r.db.opts
 	opts.FS = r.db.fs
 	report, err := CheckWith(r.ctx, r.db.dir, &opts, nil)
+	if r.mirrorIsAhead() && (errors.Is(err, ErrUnsupported) || errors.Is(err, ErrInvalidArgument)) {
+		return []error{err}, nil // the options suit the mirror, but the manifest may have lost the drop of a family
+	}
 	if err != nil {
 		return nil, err
 	}
