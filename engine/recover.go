@@ -37,6 +37,7 @@ type walReplayer struct {
 	besideWriter bool                // another DB may be writing this engine's WAL
 	minLog       uint64              // lowest segment number that is still needed
 	torn         error               // the torn tail of an earlier segment, or nil
+	newWAL       bool                // a WAL that the manifest does not know has begun
 	gap          bool                // the current WAL starts later than the manifest and earlier WALs end
 	logSeq       uint64              // last sequence number that the WAL so far accounts for
 	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
@@ -106,7 +107,7 @@ func (r *walReplayer) run(names []string) error {
 			return fmt.Errorf("check that the writer has kept the last WAL segment: %w", err)
 		}
 	}
-	if r.besideWriter && r.gap && r.db.manifestChanged() { // the writes in between are in new tables
+	if r.besideWriter && r.newWAL && r.db.manifestChanged() { // the old WAL may lack writes, or have failed ones
 		return errors.New("the writer has replaced its WAL: try again")
 	}
 	if err := r.replayBacklog(math.MaxUint64); err != nil {
@@ -271,7 +272,8 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 			if err := r.replayBacklog(num); err != nil {
 				return err
 			}
-			r.gap = num > r.minLog && seq-1 > r.logSeq
+			r.newWAL = num > r.minLog
+			r.gap = r.newWAL && seq-1 > r.logSeq
 		}
 		r.torn = nil // any torn tail of the previous segment came after its last record
 		r.logSeq = seq - 1
@@ -329,7 +331,7 @@ var errLaterIngest = errors.New("the writer has ingested tables since the manife
 // marker is written after the manifest edit, so the manifest must already cover last.
 func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
-		if r.besideWriter && !r.gap && r.db.manifestChanged() {
+		if r.besideWriter && !r.newWAL && r.db.manifestChanged() {
 			return errLaterIngest
 		}
 		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: "+

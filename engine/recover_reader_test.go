@@ -91,21 +91,25 @@ func TestOpenReadOnlyDuringCreateFamily(t *testing.T) {
 	require.Equal(t, db.Families(), reader.Families())
 }
 
-// The writer removes the segments of a failed WAL, but the first one, which the reader needs, stays.
+// The writer replaces a failed WAL, but cannot remove the segments that the reader starts with.
 func TestOpenReadOnlyDuringWALReplacement(t *testing.T) {
-	mem := vfs.NewMem()
-	fault := vfs.NewFault(mem)
-	db := open(t, "db", small(fault))
-	defer db.Close()
-	first := filesLike(t, mem, "db", "*.log")[0]
-	require.NoError(t, db.Put([]byte("large"), make([]byte, 70_000), nil)) // fills the segment
-	require.NoError(t, db.Delete([]byte("large"), nil))
-	put(t, db, "a=1")
-	reader := openOvertaken(t, mem, sync.OnceFunc(func() {
-		fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: first, Err: vfs.ErrInjected})
-		fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: vfs.ErrInjected})
-		require.Error(t, db.Put([]byte("b"), nil, nil))
-		require.Eventually(t, func() bool { return db.Sync() == nil }, time.Minute, time.Millisecond)
-	}))
-	require.Equal(t, "a=1", content(t, reader, nil))
+	for _, keepsAll := range []bool{false, true} {
+		mem := vfs.NewMem()
+		fault := vfs.NewFault(mem)
+		db := open(t, "db", small(fault))
+		require.NoError(t, db.Put([]byte("large"), make([]byte, 70_000), nil)) // fills the first segment
+		require.NoError(t, db.Delete([]byte("large"), nil))
+		put(t, db, "a=1")
+		reader := openOvertaken(t, mem, sync.OnceFunc(func() {
+			fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: "*.log", Forever: keepsAll, Err: vfs.ErrInjected})
+			fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: vfs.ErrInjected})
+			require.Error(t, db.Put([]byte("failed"), nil, nil))
+			require.Eventually(t, func() bool { return db.Sync() == nil }, time.Minute, time.Millisecond)
+			if keepsAll {
+				put(t, db, "a=2")
+			}
+		}))
+		require.Equal(t, content(t, db, nil), content(t, reader, nil))
+		require.NoError(t, db.Close())
+	}
 }
