@@ -175,7 +175,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.cache = db.pool.join(&o, db.budget, readOnly)
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, readOnly: db.readOnly,
 		limit: cmp.Or(o.tuning.readerBytes, db.pool.readerLimit()),
-		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: db.superseded}
 	if o.PaceCompactions {
 		db.tables.warmUp.PauseFactor = pacedWarmUpPause
 	}
@@ -477,11 +477,26 @@ func (db *DB) manifestState() (s manifestState, err error) {
 // manifestChanged reports whether a writer has changed the manifest since this database was opened
 // read-only. If so, the writer may have removed data that this DB still refers to.
 func (db *DB) manifestChanged() bool {
+	return db.readOnly && db.superseded() != nil
+}
+
+// superseded returns errSuperseded if a writer may have removed files that this DB refers to, or the
+// I/O error that kept it from finding out.
+func (db *DB) superseded() error {
+	if db.closed.Load() {
+		return errSuperseded
+	}
 	if !db.readOnly {
-		return false
+		return nil
 	}
 	now, err := db.manifestState()
-	return err != nil || now != db.openedManifest
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !isRepairable(err) {
+		return err
+	}
+	if err != nil || now != db.openedManifest {
+		return errSuperseded
+	}
+	return nil
 }
 
 func (db *DB) manifestOptions() manifest.Options {

@@ -45,8 +45,8 @@ type tableCache struct {
 	limit    int64 // of the pool's readerMemory
 	pinLimit int64
 	readOnly bool
-	// superseded reports whether another DB may have deleted files that this one refers to.
-	superseded func() bool
+	// superseded is DB.superseded.
+	superseded func() error
 
 	pool *poolMember // is charged for each open reader
 
@@ -308,9 +308,10 @@ func (ts *tableCache) openDescriptor(fsys vfs.FS, kind filename.Type, num uint64
 		}
 	}
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && ts.superseded():
-		return nil, fmt.Errorf("%s: %w", path, errSuperseded)
 	case errors.Is(err, fs.ErrNotExist):
+		if err := ts.superseded(); err != nil {
+			return nil, fmt.Errorf("%s: %w", path, err)
+		}
 		return nil, corrupt.Errorf(filename.Base(kind, num), -1, "file is missing: %w", err)
 	case err != nil:
 		return nil, err
