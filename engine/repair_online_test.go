@@ -308,3 +308,23 @@ func TestRepairFilesWaitsForRemovalOfDamagedTable(t *testing.T) {
 	fileDamage{table, 0, 1}.apply(t, mem)
 	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), <-compacted))
 }
+
+// Without the index, the salvage finds the block of an older table inside a value.
+func TestRepairFilesIgnoresTableInValue(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", (&engine.Options{FS: fs, Compression: engine.NoCompression, MinBlobSize: -1, MergeOperator: checksumChain}).NoSurveys())
+	defer db.Close()
+	db.PauseCompactions()
+	for range 100 { // fills several blocks with operands of one key
+		require.NoError(t, db.Merge([]byte("k"), make([]byte, 200), nil))
+		defer db.NewSnapshot().Close()
+	}
+	require.NoError(t, db.Flush())
+	older := contentsOf(t, fs, filesLike(t, fs, "db", "*.sst")[0])
+	require.NoError(t, errors.Join(db.Put([]byte("a"), older, nil), db.Put([]byte("z"), nil, nil), db.Flush()))
+	name := slices.Max(filesLike(t, fs, "db", "*.sst"))
+	fileDamage{name, 0, 1}.apply(t, fs)
+	fileDamage{name, int64(len(contentsOf(t, fs, name)) - 1), 1}.apply(t, fs)
+	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
+	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context())))
+}

@@ -194,7 +194,10 @@ func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) er
 	defer f.Close()
 	var inBounds func(ikey.Key) bool
 	if t.Size > 0 { // otherwise no manifest describes the table
-		inBounds = func(k ikey.Key) bool { return k.Seq() <= t.LargestSeq && t.Contains(k.User) }
+		inBounds = func(k ikey.Key) bool {
+			ingested := k.Seq() == 0 && t.SmallestSeq == t.LargestSeq
+			return (ingested || (t.SmallestSeq <= k.Seq() && k.Seq() <= t.LargestSeq)) && t.Contains(k.User)
+		}
 	}
 	s, err := sstable.Salvage(zeroFillFile{f}, inBounds, append([]*ikey.Order{t.Order}, r.db.orders...)...)
 	if err != nil {
