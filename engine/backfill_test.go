@@ -374,33 +374,6 @@ func badBackfills(t *testing.T, check checkFunc) {
 	check("backfill with a snapshot", backfill(t, db, "a=1", func() {}))
 }
 
-// A checkpoint that has the tables of a backfill or an ingest must have all earlier writes too.
-func TestCheckpointDuringBackfillOrIngest(t *testing.T) {
-	for _, call := range []string{"backfill", "ingest"} {
-		t.Run(call, func(t *testing.T) {
-			fs := vfs.NewMem()
-			db := open(t, "db", small(fs))
-			defer db.Close()
-			table := makeTable(t, fs, "new.sst", "d=copy")
-			put(t, db, "a=old")
-			var err error
-			onTableSync(fs, 1, func() { // in the checkpoint's flush
-				put(t, db, "b=new")
-				if call == "ingest" {
-					err = db.Ingest(table)
-					return
-				}
-				err = backfill(t, db, "b=copy c=copy d=copy", func() { require.NoError(t, db.Delete([]byte("c"), nil)) })
-			})
-			require.NoError(t, db.Checkpoint("copy"))
-			require.NoError(t, err)
-			checkpoint := open(t, "copy", small(fs))
-			defer checkpoint.Close()
-			require.Equal(t, "a=old b=new d=copy", content(t, checkpoint, nil))
-		})
-	}
-}
-
 // Without bytewise order, an open range beyond all keys writes no tombstone at all.
 func TestBackfillDuringOpenRangeWithoutKeys(t *testing.T) {
 	o := small(vfs.NewMem())

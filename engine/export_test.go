@@ -95,6 +95,9 @@ func (o *Options) LimitReaders() { o.tuning.readerBytes = int64(o.MaxOpenFiles) 
 // FlushAfter limits the number of memtables per flush.
 func (o *Options) FlushAfter(memtables int64) { o.tuning.maxPerFlush = memtables }
 
+// CacheSpansOf makes scans cache the runs of at least that many dead keys.
+func (o *Options) CacheSpansOf(keys int) { o.tuning.minSpanKeys = keys }
+
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 

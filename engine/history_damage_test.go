@@ -92,7 +92,7 @@ func (g *generator) damage(names []string) {
 	}
 	at = max(0, min(at, len(data)-1))
 	kind, garbage := "a flipped bit", []byte{data[at] ^ 1<<g.rng.IntN(8)}
-	if g.oneIn(2) {
+	if g.oneIn(2) && (value == 0 || g.oneIn(3)) { // a sector would also overwrite the value
 		sector := pick(g.rng, 512, 4096)
 		at -= at % sector
 		kind, garbage = "zeros", make([]byte, min(sector, len(data)-at))
@@ -119,11 +119,14 @@ func (g *generator) damageOpen() {
 		g.checkContents() // fills the caches, which the repair must not leave stale
 	})
 	for range pick(g.rng, 1, 1, 2, 3) {
-		live, ext := s.db.LiveFiles(), pick(g.rng, ".sst", ".blob", "")
+		live, ext := s.db.LiveFiles(), pick(g.rng, ".sst", ".blob")
 		names := slices.DeleteFunc(g.filesOf(filename.Table, filename.Blob), func(name string) bool {
 			return !strings.HasSuffix(name, ext) || !slices.Contains(live, path.Base(name))
 		})
-		if len(names) == 0 || g.oneIn(10) {
+		if len(names) == 0 && len(live) > 0 {
+			names = []string{path.Join(s.dir, pick(g.rng, live...))}
+		}
+		if len(names) == 0 || g.oneIn(8) {
 			names = g.filesOf(pick(g.rng, filename.Manifest, filename.Manifest, filename.Current, filename.Log))
 		}
 		g.damage(names)
@@ -267,7 +270,8 @@ func (g *generator) damageClosed() {
 		pick(g.rng, filename.Manifest, filename.Manifest, filename.Current, filename.Mirror), pick(g.rng, filename.Options, filename.OptionsCopy),
 		pick(g.rng, filename.GarbageMap, filename.WriteStats)}
 	killed := s.disk.mem.CrashKeepAll()
-	if g.close() && !g.oneIn(3) {
+	clean := g.close() && !g.oneIn(3)
+	if clean {
 		types = append(types, pick(g.rng, filename.Log, filename.Log, filename.CloseRecord))
 	} else {
 		g.log.printf("continue from a kill before the Close")
@@ -276,12 +280,12 @@ func (g *generator) damageClosed() {
 	if g.oneIn(6) {
 		g.repairWithoutManifest()
 	}
-	families := slices.Clone(g.families)
+	readable := true
 	for range pick(g.rng, 1, 1, 2, 3) {
 		kind := pick(g.rng, types...)
-		if kind == filename.Manifest { // the damage may hide the drop of a family with this comparator
-			families = append(families, &modelFamily{name: "dropped", comparator: scrambledOrder})
-		}
+		// Without a close record, a reader takes damaged last edits for a torn tail. If they had
+		// dropped a family, it may ask for the comparator of that.
+		readable = readable && (kind != filename.Manifest || (clean && !g.hasDropped && !slices.Contains(types, filename.CloseRecord)))
 		if names := g.filesOf(kind); len(names) > 0 && g.oneIn(8) {
 			name := pick(g.rng, names...)
 			g.log.printf("remove %s", name)
@@ -290,9 +294,11 @@ func (g *generator) damageClosed() {
 			g.damage(names)
 		}
 	}
-	g.readDamaged(s.newOptions(families, false))
+	if readable {
+		g.readDamaged()
+	}
 	g.changeFaults()
-	for !g.succeeded("Repair", second(engine.Repair(s.dir, s.newOptions(families, false)))) {
+	for !g.succeeded("Repair", second(engine.Repair(s.dir, s.newOptions(g.families, false)))) {
 		g.heal()
 	}
 	g.heal()
@@ -304,9 +310,9 @@ func (g *generator) damageClosed() {
 }
 
 // readDamaged requires a reader of the damaged database to return the right contents or an error.
-func (g *generator) readDamaged(opts *engine.Options) {
+func (g *generator) readDamaged() {
 	var got dbContents
-	reader, err := engine.OpenReadOnly(g.subject.dir, opts)
+	reader, err := engine.OpenReadOnly(g.subject.dir, g.subject.newOptions(g.families, false))
 	if err == nil {
 		defer reader.Close()
 		got, err = scanFamilies(reader, nil, g.oneIn(2))

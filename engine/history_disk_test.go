@@ -129,6 +129,7 @@ func (d *faultyDisk) withFaults(process string, plan *faultPlan) vfs.FS {
 // pause is a call that waits while the writer takes more steps.
 type pause struct {
 	steps int
+	old   bool // it began before the call of the second client, which has no reason to wait for it
 	over  chan struct{}
 }
 
@@ -166,8 +167,22 @@ func (d *faultyDisk) pause() {
 
 // awaitsSteps reports whether a paused call waits for the writer.
 func (d *faultyDisk) awaitsSteps() (waits bool) {
-	d.update(func() { waits = slices.ContainsFunc(d.paused, func(p *pause) bool { return p.steps > 0 }) })
+	d.update(func() { waits = slices.ContainsFunc(d.paused, func(p *pause) bool { return p.steps > 0 && !p.old }) })
 	return waits
+}
+
+// pauseBackgroundWork takes a few steps, and stops early if one leaves a file operation paused. The
+// next call then begins in the middle of a flush, a compaction or a rotation of the WAL.
+func (g *generator) pauseBackgroundWork() {
+	d := g.subject.disk
+	var usual faultPlan
+	d.update(func() { usual, d.writer.pause = d.writer, g.newSample(1, 1000) })
+	g.scope = reading
+	for steps := g.rng.IntN(12); steps > 0 && !d.awaitsSteps(); steps-- {
+		g.step()
+	}
+	g.scope = exclusive
+	d.update(func() { d.writer = usual })
 }
 
 // stepDone ends the pauses that have waited for enough steps.

@@ -120,6 +120,7 @@ func (f *modelFamily) describe() string {
 // dropFamily drops f, and then uses a batch, a snapshot and the transactions from before the drop.
 // Open iterators must keep working.
 func (g *generator) dropFamily(f *modelFamily) {
+	g.hasDropped = true
 	g.families = slices.DeleteFunc(g.families, func(other *modelFamily) bool { return other == f })
 	maps.DeleteFunc(g.state, func(k modelKey, _ modelValue) bool { return k.family == f })
 	writes := []modelWrite{g.newPut(g.families[0]), g.newPut(f)}

@@ -23,6 +23,9 @@ func (g *generator) overlap(name string, scope scope, step func(), call func() e
 	var usual faultPlan
 	d.update(func() {
 		usual = d.writer
+		for _, p := range d.paused {
+			p.old = true
+		}
 		d.reader = faultPlan{pause: g.newSample(2, 30), pausesLeft: 4}
 		d.writer.pausesLeft = 1
 		if !g.pauses || g.oneIn(2) {
@@ -73,6 +76,9 @@ func (g *generator) readerOptions() *engine.Options {
 // readBeside opens the database read-only while the writer continues. The reader must see one of
 // the moments during its open.
 func (g *generator) readBeside() {
+	if g.oneIn(2) {
+		g.pauseBackgroundWork()
+	}
 	s, opts, from := g.subject, g.readerOptions(), g.current
 	var reader *engine.DB
 	if !g.succeeded("OpenReadOnly", g.overlap("OpenReadOnly", reading, g.step, func() (err error) {
@@ -148,6 +154,9 @@ func (g *generator) newCopy() dbCopy {
 
 // copyBeside copies the database while the writer continues.
 func (g *generator) copyBeside() {
+	if g.oneIn(3) {
+		g.pauseBackgroundWork()
+	}
 	c, from := g.newCopy(), g.current
 	if !g.succeeded(c.name, g.overlap(c.name, reading, g.step, c.create)) {
 		return

@@ -22,6 +22,7 @@ type configuration struct {
 	// adjust changes the options, which are chosen at random for each open. It may be nil.
 	adjust          func(*engine.Options)
 	skipMaintenance float64 // the probability of skipping a flush or a compaction
+	ownBytes        bool    // always store parts of the files as values; compression would hide them
 	rewriteWrites   bool    // replay each batch through Batch.All, and apply tables as batches
 }
 
@@ -33,6 +34,8 @@ var configurations = []configuration{
 	{name: "tiered", skipMaintenance: 0.5, adjust: func(o *engine.Options) { o.Compaction = engine.Tiered }},
 	{name: "lazy", skipMaintenance: 0.9, adjust: func(o *engine.Options) { o.Compaction = engine.LazyLeveled }},
 	{name: "blobs", adjust: func(o *engine.Options) { o.MinBlobSize = 1 }},
+	{name: "raw-blobs", ownBytes: true, adjust: func(o *engine.Options) { o.MinBlobSize, o.Compression = 1, engine.NoCompression }},
+	{name: "raw", ownBytes: true, adjust: func(o *engine.Options) { o.Compression = engine.NoCompression }},
 	{name: "large-blobs", adjust: func(o *engine.Options) { o.MinBlobSize, o.Compression = 16<<10, engine.NoCompression }},
 	{name: "partitioned", adjust: func(o *engine.Options) {
 		o.MinBlobSize = -1
@@ -88,6 +91,7 @@ func (s *subject) newOptions(families []*modelFamily, useStored bool) *engine.Op
 	o.LimitReaders()
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
 	o.PartitionAbove(pick[int64](s.rng, 1, 300, 1<<20, 1<<20, 1<<20))
+	o.CacheSpansOf(pick(s.rng, 2, 2, 8))
 	o.FlushAfter(pick[int64](s.rng, 1, 4))
 	if s.config.adjust != nil {
 		s.config.adjust(o)

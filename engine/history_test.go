@@ -46,8 +46,8 @@ func (g *generator) operations() []operation {
 		{6, reading, g.compareAndSwap}, {15, reading, g.get}, {3, reading, g.multiGet}, {3, reading, g.scan}, {1, reading, g.loop},
 		{3, reading, g.snapshot}, {4, reading, g.newIterator}, {20, reading, g.move}, {8, reading, g.transact}, {1, reading, g.update},
 		{1, exclusive, g.failMerge}, {3, exclusive, g.advanceClock},
-		{4, exclusive, g.readBeside}, {2, exclusive, g.copyBeside}, {2, exclusive, g.writeBeside}, {1, exclusive, g.maintainBeside},
-		{2, exclusive, g.restart}, {2, exclusive, g.damageOpen}, {1, exclusive, g.damageClosed},
+		{6, exclusive, g.readBeside}, {2, exclusive, g.copyBeside}, {2, exclusive, g.writeBeside}, {1, exclusive, g.maintainBeside},
+		{2, exclusive, g.restart}, {3, exclusive, g.damageOpen}, {1, exclusive, g.damageClosed},
 	}
 }
 
@@ -120,14 +120,15 @@ type generator struct {
 	iterators   [numSlots]*modelIterator
 	txs         [numSlots]*modelTx
 
-	timeline  []moment     // the changes since the database was opened
-	current   int          // index of the last moment that is not in doubt
-	durable   int          // index of the last moment that must survive a power failure
-	staged    []modelWrite // the writes of the next call
-	attempted []modelWrite // all writes so far, including those that have failed
-	fileParts [][]byte     // the results of partOfFile
-	scope     scope        // the widest scope that the next step may have
-	damaged   bool         // a file is damaged and has not been repaired
+	timeline   []moment     // the changes since the database was opened
+	current    int          // index of the last moment that is not in doubt
+	durable    int          // index of the last moment that must survive a power failure
+	staged     []modelWrite // the writes of the next call
+	attempted  []modelWrite // all writes so far, including those that have failed
+	fileParts  [][]byte     // the results of partOfFile
+	scope      scope        // the widest scope that the next step may have
+	hasDropped bool         // a family has been dropped
+	damaged    bool         // a file is damaged and has not been repaired
 }
 
 func newGenerator(t *testing.T, seed uint64, log *historyLog) *generator {
@@ -137,7 +138,7 @@ func newGenerator(t *testing.T, seed uint64, log *historyLog) *generator {
 	g.subject = s
 	g.chooseKeys()
 	g.sizes = pick(g.rng, []int{0, 1, 20, 20, 200}, []int{0, 1, 20, 200, 200, 5000}, []int{0, 1, 20, 20, 200, 200, 5000, 5000, 20_000, 70_000})
-	g.familyRun, g.ownBytes, g.pauses = pick(g.rng, 1, 1, 4, 16), g.oneIn(4), g.oneIn(2)
+	g.familyRun, g.ownBytes, g.pauses = pick(g.rng, 1, 1, 4, 16), s.config.ownBytes || g.oneIn(8), g.oneIn(2)
 	if g.oneIn(50) {
 		s.disk.mem, s.root = nil, t.TempDir()
 	} else {

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/invariants"
@@ -202,7 +203,10 @@ const (
 	validationFactor = 64
 )
 
-func (it *Iterator) minSpanKeys() int { return minSpanFactor * it.db.opts.tuning.skipsBeforeLookup }
+func (it *Iterator) minSpanKeys() int {
+	t := &it.db.opts.tuning
+	return cmp.Or(t.minSpanKeys, minSpanFactor*t.skipsBeforeLookup)
+}
 
 // endSkipRun ends the current run of dead keys, and caches it if it was long enough.
 func (it *Iterator) endSkipRun() {

@@ -60,6 +60,9 @@ type tuning struct {
 	// skipsBeforeLookup is the number of dead keys, or of versions of one key, that a scan steps
 	// over before it tries to seek. The default is 8.
 	skipsBeforeLookup int
+	// minSpanKeys is the shortest run of dead keys that is cached. The default is minSpanFactor *
+	// skipsBeforeLookup.
+	minSpanKeys int
 	// retryDelay is the delay before failed background work is retried. The default is 200 ms.
 	retryDelay time.Duration
 	// cacheBytes, if positive, fixes the capacity of the block cache.
