@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
@@ -48,6 +49,10 @@ func TestPlantedOutages(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			s := newScript(t, test.sync)
 			s.clocks, s.modes[string(s.key)] = arbitraryClocks, mixed
+			for _, g := range s.meta.view.Segments() { // otherwise no request is sent for the other ranges
+				s.tokens = append(s.tokens, g.Last)
+			}
+			slices.SortFunc(s.tokens, ring.Token.Compare)
 			s.injectFor(crash, s.c, forever)
 			test.run(s)
 			s.run(s.now + 5*time.Second)

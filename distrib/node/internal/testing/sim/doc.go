@@ -83,8 +83,8 @@
 //   - A machine is lost for good. Its successor may take its name or its address. A node restarts
 //     at another address, or with a wrong name.
 //   - Any fault can hit a node that is starting, rebuilding or healing, but only one node at a time
-//     loses data; see harm.go. In every fourth seed, faults repeat on one node while etcd or its
-//     peers are down; see repeated_faults.go.
+//     loses data; see harm.go. In a quarter of the seeds, faults repeat on one node while etcd or
+//     its peers are down; see repeated_faults.go.
 //   - An entry becomes undecodable: a record, a register, a hint, a version or a digest; see
 //     undecodable.go.
 //   - A node's disk is nearly or entirely full; see full_disk.go.

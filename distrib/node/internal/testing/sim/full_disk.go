@@ -51,7 +51,7 @@ func (w *world) keepDiskFull() {
 // pendingBeside returns work that does not need the space of a full node, or "".
 func (w *world) pendingBeside(full *node) string {
 	for _, n := range w.presentNodes() {
-		if !n.healthy() {
+		if !n.healthy() && n.removedAt == 0 { // the others refuse a node that is being removed as dead
 			return n.name() + " does not recover"
 		}
 		for _, key := range w.keys {

@@ -41,7 +41,8 @@ type account struct {
 	highest   uint64 // the highest value of allocated
 	// orderedAt is the time from which a clock gives a new store a higher incarnation.
 	orderedAt time.Duration
-	isOldCopy bool // the store is a copy from before a later start
+	lostAt    time.Duration // when the node last lost its store
+	isOldCopy bool          // the store is a copy from before a later start
 }
 
 // harm returns the harms from which the node has not recovered.
@@ -115,6 +116,7 @@ func (n *node) replaceDisk(d disk, downtime time.Duration) {
 	n.cached = d.cached
 	n.isOldCopy = must(replica.LastIncarnation(d.store)) > 0
 	n.hasOldData = n.isOldCopy
+	n.lostAt = n.w.now
 	n.suffer(lostStore)
 }
 
@@ -184,8 +186,12 @@ func (p *process) checkStart() {
 	}
 	n.used, n.isOldCopy = self.Incarnation, false
 	n.noteIncarnation()
-	if p.w.clocks != arbitraryClocks && int64(self.Incarnation) > startTime.Add(n.orderedAt).Unix() {
+	switch seconds := int64(self.Incarnation) - startTime.Unix(); {
+	case p.w.clocks == arbitraryClocks:
+	case seconds > int64(n.orderedAt/time.Second):
 		p.w.history.violation(p.w, "%s has started incarnation %d, which a later store cannot exceed by its time", n.name(), self.Incarnation)
+	case p.Decision.Lost && !p.hasLoaded && p.w.disaster == nil && seconds < int64(n.lostAt/time.Second)-1:
+		p.w.history.violation(p.w, "%s has started incarnation %d without its store, without etcd and without the time", n.name(), self.Incarnation)
 	}
 }
 

@@ -133,6 +133,7 @@ func (m *metaClient) Load(ctx context.Context) (*core.Topology, int64, error) {
 	switch {
 	case err == nil:
 		m.cache(got)
+		m.p.hasLoaded = true
 		return got.topology, got.revision, nil
 	case m.Cached() == nil:
 		return nil, 0, err

@@ -8,7 +8,7 @@ import (
 )
 
 // hasRepeatedFaults reports whether a seed aims its faults at nodes that are recovering.
-func hasRepeatedFaults(seed uint64) bool { return seed%4 == 1 }
+func hasRepeatedFaults(seed uint64) bool { return seed%8 == 1 || seed%16 == 6 || seed%16 == 15 }
 
 // configureRepeatedFaults adapts a scenario to repeatFaults.
 func (w *world) configureRepeatedFaults() {

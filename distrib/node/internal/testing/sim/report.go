@@ -57,6 +57,7 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 		}
 	}
 	for _, g := range w.meta.recovered.Segments() {
+		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool { return g.First.Hi <= a.First && a.Last <= g.Last.Hi })
 		destroyed, harmed := 0, 0
 		var intact []string
 		for _, id := range g.Nodes {
@@ -64,17 +65,17 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 			if n.left || isEmptied(n) {
 				destroyed++
 			}
-			if n.left || before[n].harms != 0 {
+			// Until its quarantine, any undecodable entry makes all ranges count as corrupt.
+			if n.left || before[n].harms != 0 || (len(n.garbled) > 0 && i >= 0 && slices.Contains(r.Ranges[i].Corrupt, n.name())) {
 				harmed++
 			} else {
 				intact = append(intact, n.name())
 			}
 		}
-		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool { return g.First.Hi <= a.First && a.Last <= g.Last.Hi })
 		switch half := len(g.Nodes) / 2; {
 		case i < 0 && destroyed > half, i >= 0 && harmed <= half:
-			w.history.violation(w, "a forced recovery reports %d ranges, which is wrong about a range of %v with %d destroyed and %d harmed owners",
-				len(r.Ranges), g.Nodes, destroyed, harmed)
+			w.history.violation(w, "a forced recovery reports %d ranges, which is wrong about a range of %v with %d destroyed and %d harmed owners: %v",
+				len(r.Ranges), g.Nodes, destroyed, harmed, r.Ranges[max(i, 0):i+1])
 			return
 		case i >= 0 && slices.ContainsFunc(intact, func(name string) bool { return !slices.Contains(r.Ranges[i].Survivors, name) }):
 			w.history.violation(w, "a forced recovery reports the survivors %v for a range that %v have", r.Ranges[i].Survivors, intact)
