@@ -171,7 +171,7 @@ func (s store) DeleteRange(lower, upper []byte, sync core.Sync) error {
 
 func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
 	return s.write(true, func() error {
-		return s.Mem.Backfill(ctx, func() ([]core.Op, error) {
+		err := s.Mem.Backfill(ctx, func() ([]core.Op, error) {
 			ops, err := prepare()
 			if err != nil {
 				return nil, err
@@ -180,5 +180,9 @@ func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) 
 			s.n.beforeSync()
 			return ops, s.admit(ops)
 		})
+		if err == nil {
+			s.checkDroppedTail()
+		}
+		return err
 	})
 }

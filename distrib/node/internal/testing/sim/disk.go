@@ -54,6 +54,14 @@ func (n *node) checkDisk(s *storetest.Mem) {
 	}
 }
 
+// checkDroppedTail checks the disk that a dropped tail would leave. It follows each change that
+// bypasses the WAL, because only then is that disk unlike any that the node has seen.
+func (s store) checkDroppedTail() {
+	if s.n.w.syncVisits != nil {
+		s.n.checkDisk(s.DropLastSync())
+	}
+}
+
 // copyOf returns a copy of a store that a check may modify.
 func copyOf(s *storetest.Mem) *storetest.Mem {
 	c := s.Crash(s.Unsynced())
