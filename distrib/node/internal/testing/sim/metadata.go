@@ -156,6 +156,9 @@ func (m *metaClient) Update(ctx context.Context, t *core.Topology, revision int6
 		w.publishFromNode(t)
 		return nil
 	})
+	if err == nil {
+		m.cache(got)
+	}
 	return got.revision, err
 }
 
