@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -107,8 +108,10 @@ func (r *walReplayer) run(names []string) error {
 			return fmt.Errorf("check that the writer has kept the last WAL segment: %w", err)
 		}
 	}
-	if r.besideWriter && r.newWAL && r.db.manifestChanged() { // the old WAL may lack writes, or have failed ones
-		return errors.New("the writer has replaced its WAL: try again")
+	if r.besideWriter {
+		if err := r.checkWALWasNotReplaced(logs[len(logs)-1]); err != nil {
+			return err
+		}
 	}
 	if err := r.replayBacklog(math.MaxUint64); err != nil {
 		return err
@@ -121,6 +124,25 @@ func (r *walReplayer) run(names []string) error {
 		r.db.log.Info("replayed the WAL", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
 	}
 	return r.mem.checkOperands()
+}
+
+// checkWALWasNotReplaced returns an error if a writer may have replaced the WAL since the manifest
+// was read. The remains of the old one may then lack writes, or have failed ones. The last segment
+// can belong to the new WAL even if it has no header yet.
+func (r *walReplayer) checkWALWasNotReplaced(last uint64) error {
+	db := r.db
+	if _, hasHeader := r.lastSeqByLog[last]; (hasHeader && !r.newWAL) || !db.manifestChanged() {
+		return nil
+	}
+	now, err := manifest.Recover(db.fs, db.dir, manifest.Options{Order: db.orders[0], Orders: db.orders})
+	if err != nil {
+		return err
+	}
+	defer now.Close()
+	if now.LogNum() != db.set.LogNum() {
+		return errors.New("the writer has replaced its WAL: try again")
+	}
+	return nil
 }
 
 // checkOperands returns an error unless the members' families can apply their merge operands.

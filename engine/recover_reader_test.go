@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -100,14 +101,17 @@ func TestOpenReadOnlyDuringWALReplacement(t *testing.T) {
 		require.NoError(t, db.Put([]byte("large"), make([]byte, 70_000), nil)) // fills the first segment
 		require.NoError(t, db.Delete([]byte("large"), nil))
 		put(t, db, "a=1")
+		failed := slices.Max(filesLike(t, mem, "db", "*.log"))
 		reader := openOvertaken(t, mem, sync.OnceFunc(func() {
 			fault.Add(vfs.Rule{Ops: vfs.OpRemove, Path: "*.log", Forever: keepsAll, Err: vfs.ErrInjected})
 			fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: vfs.ErrInjected})
 			require.Error(t, db.Put([]byte("failed"), nil, nil))
-			require.Eventually(t, func() bool { return db.Sync() == nil }, time.Minute, time.Millisecond)
-			if keepsAll {
-				put(t, db, "a=2")
-			}
+			require.Eventually(t, func() bool {
+				if keepsAll {
+					return db.Put([]byte("a"), []byte("2"), nil) == nil
+				}
+				return second(mem.Stat(failed)) != nil // the new segment has no header yet
+			}, time.Minute, time.Millisecond)
 		}))
 		require.Equal(t, content(t, db, nil), content(t, reader, nil))
 		require.NoError(t, db.Close())
