@@ -36,6 +36,8 @@ func (db *DB) TablesOfAllFamilies() []*manifest.Table {
 
 // LiveFiles returns the sorted base names of the tables and blob files in the current versions.
 func (db *DB) LiveFiles() []string {
+	db.installMu.Lock() // Verify skips a file until reads use it
+	defer db.installMu.Unlock()
 	versions := db.set.All()
 	defer versions.Unref()
 	return slices.Sorted(slices.Values(stateFiles(versions.Snapshot()...)))
