@@ -38,6 +38,11 @@ func TestFeatureCampaign(t *testing.T) {
 		seed := *firstFeatureSeed + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
+			t.Cleanup(func() {
+				if t.Failed() {
+					t.Logf("to reproduce: go test ./engine -run 'TestFeatureCampaign$' -first-feature-seed %d -feature-histories 1", seed)
+				}
+			})
 			h := runFeatureHistory(t, seed)
 			if seed%5 == 0 {
 				h.backUpAndRestore()

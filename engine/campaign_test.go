@@ -200,8 +200,14 @@ func (c *campaign) run(t *testing.T, n int) {
 		for range runtime.GOMAXPROCS(0) {
 			t.Run("worker", func(worker *testing.T) {
 				worker.Parallel()
+				var i int
+				worker.Cleanup(func() {
+					if worker.Failed() {
+						worker.Logf("to reproduce: go test ./engine -run TestFaultCampaign -first-fault %d -faults 1", i)
+					}
+				})
 				for injected.Load() < int64(n) && !t.Failed() {
-					i := int(next.Add(1) - 1)
+					i = int(next.Add(1) - 1)
 					if s := c.sites[i%len(c.sites)]; c.count(s.kind, runTrial(worker, s, i)) {
 						injected.Add(1)
 					}
