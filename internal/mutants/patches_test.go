@@ -1,8 +1,10 @@
 package mutants_test
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,5 +25,17 @@ func TestPatchesApply(t *testing.T) {
 			out, err := exec.Command(git, "-C", "../..", "apply", "--check", filepath.Join("internal/mutants", patch)).CombinedOutput()
 			require.NoError(t, err, "%sRestore the bug in the current code, and replace the diff with the output of git diff -U2.", out)
 		})
+	}
+}
+
+func TestPatchesAreDocumented(t *testing.T) {
+	page, err := os.ReadFile("../../docs/internals/testing.md")
+	require.NoError(t, err)
+	patches, err := filepath.Glob("testdata/*/*.patch")
+	require.NoError(t, err)
+	require.NotEmpty(t, patches)
+	for _, patch := range patches {
+		commit, _, _ := strings.Cut(filepath.Base(patch), "-")
+		require.Regexp(t, `(?m)^\| `+filepath.Base(filepath.Dir(patch))+` \|.*`+commit, string(page))
 	}
 }
