@@ -38,8 +38,8 @@ import (
 const maxRevocations = 4096
 
 // revocationList holds every revocation that the node has seen in any topology, and keeps them in a
-// file. The cached topology is not enough: it omits topologies that came from peers while etcd was
-// down, and a forced recovery may replace it with an older one.
+// file. The cached topology is not enough, because a forced recovery may replace it with an older
+// one.
 type revocationList struct {
 	refusedSerial atomic.Value // a string; see noteRefusal
 

@@ -44,7 +44,7 @@ func (allUp) Observe(uint64, error)         {}
 
 // connectedServer returns a server in a cluster of n1 and n2. Its background loops do not run.
 func connectedServer(t *testing.T, self core.Member, network Network) *Server {
-	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network, HintRate: 1 << 30})
+	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network, Metadata: downMetadata{}, HintRate: 1 << 30})
 	s.Gossip, s.actorEpochs = allUp{}, &replica.ActorEpochs{}
 	var err error
 	s.Recovery, err = recovery.OpenTracker(s.Store())

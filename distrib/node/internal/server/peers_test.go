@@ -39,7 +39,7 @@ func newLargeCluster(t *testing.T, down ...uint64) (*largeCluster, *Server) {
 	top.Epoch = twoNodes().Epoch + 1
 	c := &largeCluster{down: down, epoch: top.Epoch}
 	s := connectedServer(t, n1, c)
-	s.Gossip, s.opts.Metadata = c, downMetadata{}
+	s.Gossip = c
 	require.NoError(t, errors.Join(s.setView(top, 1), s.Rebalancer.Adopt(top)))
 	return c, s
 }

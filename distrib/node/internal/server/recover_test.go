@@ -24,7 +24,7 @@ func threeNodes() *core.Topology {
 // metadata store.
 type recoveryCluster struct {
 	slowNetwork
-	Metadata
+	downMetadata
 	servers   map[string]*Server // by address
 	stored    *core.Topology
 	downUntil time.Time

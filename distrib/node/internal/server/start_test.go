@@ -50,6 +50,7 @@ type downMetadata struct {
 func (m downMetadata) Open(context.Context, string, *core.Topology, bool) error { return nil }
 func (m downMetadata) Member() core.EtcdMember                                  { return core.EtcdMember{} }
 func (m downMetadata) Cached() *core.Topology                                   { return m.cached }
+func (m downMetadata) Save(*core.Topology) error                                { return nil }
 func (m downMetadata) HasMember() bool                                          { return m.member }
 func (m downMetadata) Stale() error                                             { return core.ErrMetaDown }
 func (m downMetadata) Load(context.Context) (*core.Topology, int64, error) {
@@ -296,9 +297,8 @@ type stallingMetadata struct {
 	stored      *core.Topology
 }
 
-func (*stallingMetadata) Stale() error              { return nil }
-func (*stallingMetadata) Endpoints() []string       { return nil }
-func (*stallingMetadata) Save(*core.Topology) error { return nil }
+func (*stallingMetadata) Stale() error        { return nil }
+func (*stallingMetadata) Endpoints() []string { return nil }
 
 func (m *stallingMetadata) Load(context.Context) (*core.Topology, int64, error) {
 	m.failedLoads--

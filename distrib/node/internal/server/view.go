@@ -118,6 +118,9 @@ func (v *View) membersAfter(self uint64, skip int) iter.Seq[uint64] {
 func (s *Server) View() *View { return s.view.Load() }
 
 // setView adopts t, unless the node already has a newer topology.
+//
+// It first caches t, whatever its source. The node will refuse older epochs even after a restart,
+// and by then neither the metadata store nor a peer may be able to supply t.
 func (s *Server) setView(t *core.Topology, revision int64) error {
 	if err := s.View().checkCluster(t); err != nil {
 		return err
@@ -128,6 +131,7 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 	if err := s.adoptVersion(t); err != nil {
 		return err
 	}
+	_ = s.opts.Metadata.Save(t) // a full disk must not keep the node behind; the next call retries
 	if s.started.Load() {
 		if err := s.Rebalancer.Adopt(t); err != nil {
 			return err

@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Cache wraps a MetaStore and saves the latest topology that passes through it in a file, so that a
+// Cache wraps a MetaStore and saves the latest topology from Load or Watch in a file, so that a
 // node can start while the store is unavailable.
 //
 // The file has one line with eight hex digits, followed by JSON. The digits are the CRC-32C of the
@@ -135,20 +135,7 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 	})
 }
 
-// Update implements core.MetaStore. It caches the new topology, because the node will use its epoch
-// at once, and no other node may learn of it before the store fails. It treats a failure to write
-// the file as Watch does.
-func (c *Cache) Update(ctx context.Context, t *core.Topology, revision int64) (int64, error) {
-	revision, err := c.MetaStore.Update(ctx, t, revision)
-	if err == nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		_ = c.save(t, revision) // the update has succeeded
-	}
-	return revision, err
-}
-
-// Save caches a topology that did not come from the store, unless a newer one is cached.
+// Save caches a topology that did not come from Load or Watch, unless a newer one is cached.
 func (c *Cache) Save(t *core.Topology) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

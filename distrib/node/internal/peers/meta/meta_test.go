@@ -108,12 +108,3 @@ func TestCacheWhileStoreIsDown(t *testing.T) {
 	require.EqualValues(t, 7, got.Epoch)
 	require.FileExists(t, path)
 }
-
-func TestCacheKeepsOwnUpdate(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "topology")
-	c, err := OpenCache(NewMemory(), path)
-	require.NoError(t, err)
-	_, err = c.Update(t.Context(), &core.Topology{ClusterID: "c", Epoch: 7}, 0)
-	require.NoError(t, err)
-	require.EqualValues(t, 7, ReadCached(path).Epoch)
-}

@@ -32,6 +32,9 @@ func (n *node) checkCrash(p *process, before *storetest.Mem) {
 	if stored.epoch < used.epoch || stored.fence < used.fence || stored.ceiling < used.ceiling {
 		n.w.history.violation(n.w, "%s has used %+v, but has %+v after a crash", n.name(), used, stored)
 	}
+	if epoch := max(stored.epoch, stored.fence); epoch > 0 && (n.cached == nil || n.cached.Epoch < epoch) { // no other node may have it
+		n.w.history.violation(n.w, "%s will require epoch %d after a crash, but has not cached that topology", n.name(), epoch)
+	}
 	if p.Repairer != nil && !p.impaired { // the recheck continues after a failed step
 		n.checkRecheck(p.Data.Unindexed().Without(unindexedOn(before)))
 	}

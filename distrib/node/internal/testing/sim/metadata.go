@@ -121,7 +121,7 @@ func (m *metaClient) call(ctx context.Context, do func() error) (metadata, error
 
 // cache saves a topology on the node's disk, unless a later one is there.
 func (m *metaClient) cache(got metadata) {
-	if got.revision > m.revision {
+	if last := m.Cached(); got.revision > m.revision && (last == nil || last.Epoch <= got.topology.Epoch) {
 		m.p.n.cached, m.revision = got.topology, got.revision
 	}
 }
@@ -156,9 +156,6 @@ func (m *metaClient) Update(ctx context.Context, t *core.Topology, revision int6
 		w.publishFromNode(t)
 		return nil
 	})
-	if err == nil {
-		m.cache(got)
-	}
 	return got.revision, err
 }
 
