@@ -187,7 +187,12 @@ func (t *trial) isWitness(id uint64) bool {
 func (p *process) isSound(key []byte) bool {
 	n := p.n
 	return !p.dead && !p.paused && !p.stopping && (n.harm() == 0 || n.isGarbledBeside(key)) && n.removedAt == 0 &&
-		p.w.now >= n.hungUntil && n.space == ampleSpace && n.hasRightClock()
+		p.w.now >= n.hungUntil && n.hasRoom() && n.hasRightClock()
+}
+
+// hasRoom reports whether the node has the space to serve clients. A rebuild needs more.
+func (n *node) hasRoom() bool {
+	return n.space == ampleSpace || (n.space == lowSpace && (n.process == nil || n.process.Rebuilt()))
 }
 
 func (n *node) hasRightClock() bool {

@@ -44,6 +44,17 @@ func TestPlantedOutages(t *testing.T) {
 				n.setClockOffset(time.Hour)
 			}
 		}},
+		{"disk has only its reserve", excused, core.SyncNow, func(s *script) { s.b.space = reserveOnly }},
+		{"disk has the headroom for clients", served, core.SyncNow, func(s *script) { s.b.space = lowSpace }},
+		{"restart with only that headroom", served, core.SyncNow, func(s *script) {
+			s.b.space = lowSpace
+			s.injectFor(crash, s.b, time.Second)
+		}},
+		{"rebuild with only that headroom", excused, core.SyncSoon, func(s *script) {
+			s.b.space = lowSpace
+			s.injectFor(crash, s.b, time.Second)
+			s.write(s.a, api.Consistency_ONE, 1)
+		}},
 		{"one clock is wrong", served, core.SyncNow, func(s *script) { others(s)[0].setClockOffset(time.Hour) }},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -191,12 +191,13 @@ func (p *process) usedBounds() bounds {
 
 // noteRequest records the timestamp of a ballot that the process has chosen. It may exceed the
 // ceiling if it follows a timestamp far ahead, or if the store has refused to raise the ceiling.
+// A ballot that the wall clock has reached follows no such timestamp.
 func (p *process) noteRequest(request []byte) {
 	q := must(register.DecodeRequest(request))
 	if q.Kind != register.Prepare || p.w.syncVisits == nil || p.n.corruption != nil {
 		return
 	}
-	if p.w.mayStepBack() || p.impaired {
+	if (p.w.mayStepBack() && q.Ballot.Time.Millis() > p.Time.Wall().UnixMilli()) || p.impaired {
 		q.Ballot.Time = min(q.Ballot.Time, distrib.Timestamp(numberOn(p.n.store, "ceiling")))
 	}
 	p.used.ceiling = max(p.used.ceiling, q.Ballot.Time)

@@ -111,7 +111,7 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 	t.send(deadline, to, "merge", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		q.Handler.StartMerge(r, func(siblings int, err error) {
 			q.OnWrite(t.p.n.id, sent, r.Key)
-			q.checkAnswer(r.Key, r.HintFor, err)
+			q.checkAnswer(r.Key, r.HintFor, true, err)
 			reply(siblings, err)
 		})
 	}, typed(done))
@@ -121,7 +121,7 @@ func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest,
 	r = new(*r)
 	t.send(deadline, to, "read", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		answer, err := q.Handler.Read(context.Background(), r)
-		q.checkAnswer(r.Key, r.HintFor, err)
+		q.checkAnswer(r.Key, r.HintFor, false, err)
 		reply(answer, err)
 	}, typed(done))
 }
@@ -132,7 +132,7 @@ func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte,
 	request = bytes.Clone(request) // the request may arrive after done has been called
 	t.send(deadline, to, "step", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		q.Handler.StartStep(key, request, func(result []byte, err error) {
-			q.checkAnswer(key, 0, err)
+			q.checkAnswer(key, 0, true, err)
 			reply(result, err)
 		})
 		q.OnWrite(t.p.n.id, sent, key)

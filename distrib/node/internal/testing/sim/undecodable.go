@@ -166,11 +166,12 @@ func (n *node) hasGarbledVersion() bool {
 	return slices.ContainsFunc(n.garbledIn(n.store), func(storeKey []byte) bool { return storeKey[0] == byte(core.SpaceVersion) })
 }
 
-// checkAnswer checks the result of a request for a key of the node's own replica. Only the key's
-// own record and register may make it fail, but not other keys or derived entries.
-func (p *process) checkAnswer(key []byte, hintFor uint64, err error) {
+// checkAnswer checks the result of a request for a key of the node's own replica. Among undecodable
+// entries, only the key's own record and register may make it fail. A read needs no space, and no
+// corrupt range other than those of the key.
+func (p *process) checkAnswer(key []byte, hintFor uint64, writes bool, err error) {
 	n := p.n
-	if err == nil || hintFor != 0 || (errors.Is(err, core.ErrRefused) && !errors.Is(err, core.ErrDamaged)) {
+	if err == nil || hintFor != 0 {
 		return
 	}
 	guard := p.Store().(*damage.Guard)
@@ -178,7 +179,12 @@ func (p *process) checkAnswer(key []byte, hintFor uint64, err error) {
 		return !isDerived(storeKey) && bytes.Equal(storeKey, core.HeadKey(storeKey[:1], ring.TokenOf(key).Hi, key))
 	}
 	switch {
-	case errors.Is(err, storetest.ErrFull), n.corruption != nil, guard.Suspended():
+	case errors.Is(err, core.ErrDiskFull), errors.Is(err, storetest.ErrFull):
+		if !writes || n.space < reserveOnly {
+			p.w.history.violation(p.w, "%q: %s has failed a request, although it has the space for it: %v", key, n.name(), err)
+		}
+	case errors.Is(err, core.ErrRefused) && !errors.Is(err, core.ErrDamaged):
+	case guard.Suspended(), n.corruption != nil && (writes || n.corruption.meets(key)):
 	case guard.Lost().Registers.Has(key), guard.Lost().Records.Has(key), slices.ContainsFunc(n.garbledIn(n.store), isOwn):
 	default:
 		p.w.history.violation(p.w, "%q: %s has failed a request, although the key's record and register are intact: %v", key, n.name(), err)
