@@ -155,8 +155,9 @@ func (r *deletionRun) run(t *testing.T, s *simulatedCluster) {
 		r.isolate(id, false)
 	}
 	r.readAllKeys()
-	key, err := checkDeletions(r.history)
-	require.NoError(t, err, "the history of the key:\n%s", r.describe(key))
+	if key, err := checkDeletions(r.history); err != nil {
+		t.Errorf("history %d: %v\nthe operations on that key:\n%s", r.seed, err, r.describe(key))
+	}
 }
 
 // start opens the clients, writes every key, and begins the faults that last throughout.
@@ -282,7 +283,7 @@ func (r *deletionRun) runDeleter(rng *rand.Rand) {
 	}
 	r.finish(o, outcomeOf(err), err)
 	if err != nil && r.faults != randomFaults {
-		r.t.Errorf("a deletion has failed although a majority was connected: %v", o)
+		r.t.Errorf("history %d: a deletion has failed although a majority was connected: %v", r.seed, o)
 	}
 }
 
@@ -310,7 +311,7 @@ func (r *deletionRun) readAllKeys() {
 				item, err := r.client.Get(r.t.Context(), []byte(o.key), client.GetOptions{Level: client.Level{Consistency: level}})
 				r.finish(o, outcomeOf(err), err)
 				if err != nil {
-					r.t.Errorf("a read has failed after the faults: %v", o)
+					r.t.Errorf("history %d: a read has failed after the faults: %v", r.seed, o)
 					return
 				}
 				for _, v := range item.Live() {

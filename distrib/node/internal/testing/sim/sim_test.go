@@ -65,7 +65,7 @@ func TestSeeds(t *testing.T) {
 		t.Logf("%d seeds done, next seed %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
 	}
 	countCrashSites(t, many.coverage)
-	t.Logf("occurrences of rare situations:\n%v", many.coverage)
+	t.Logf("occurrences of rare situations; a zero fails a run of 2,000 seeds or more:\n%v", many.coverage)
 	if *manySeeds >= 2000 {
 		require.Empty(t, many.coverage.Missed(), "no seed has reached these situations")
 	}
