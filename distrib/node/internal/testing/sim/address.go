@@ -15,7 +15,8 @@ func (n *node) setAddr(addr string) {
 	n.addr, n.w.hosts[addr] = addr, n
 }
 
-// takeAddr returns a new address, or more often the last one that another node has given up.
+// takeAddr usually returns the address that was freed last, if there is one. Otherwise it returns a
+// new address.
 func (w *world) takeAddr() string {
 	last := len(w.freeAddrs) - 1
 	if last < 0 || w.chance(200) {

@@ -13,16 +13,17 @@ import (
 
 // Overview of the availability check
 //
-// A key must be served while faults last, if a majority of its owners is sound and connected.
+// A key must be served while faults last, if a majority of its owners is sound and connected. A
+// node is sound if it runs and has no fault that concerns the key; see isSound.
 //
-//  1. From time to time, a trial picks a key and a sound coordinator. Its witnesses are the sound
-//     nodes that are connected to the coordinator and to each other.
+//  1. From time to time, a trial picks a key and a sound coordinator. Its participants are the
+//     sound nodes that are connected to the coordinator and to each other.
 //  2. A client reads and writes the key through that coordinator, at QUORUM and linearizably. It
 //     repeats each operation until it succeeds.
 //  3. If that takes longer than holdAfter, the faults are held: none begins, and none ends. Every
 //     fault therefore lasts long enough for the check.
-//  4. The trial is void once its witnesses are no longer a majority, or a documented limitation
-//     applies. Otherwise it must finish within availabilityBound.
+//  4. The trial is abandoned once its participants are no longer a majority, or a documented
+//     limitation applies. Otherwise it must finish within availabilityBound.
 
 const (
 	holdAfter         = time.Second
@@ -32,15 +33,15 @@ const (
 // trial is one check of the availability of a key.
 type trial struct {
 	*client
-	key       []byte
-	began     time.Duration
-	witnesses []*process // the first is the coordinator
-	strict    bool
+	key          []byte
+	began        time.Duration
+	participants []*process // the first is the coordinator
+	strict       bool       // the quorums exclude fallbacks
 }
 
 // checkAvailability runs trials until the load ends.
 func (w *world) checkAvailability(c *client) {
-	for _, name := range []string{"served beside a faulty owner", "served without etcd", "served by an owner that was starting"} {
+	for _, name := range []string{"served despite a faulty owner", "served without etcd", "served by an owner that was starting"} {
 		w.expect("availability", name)
 	}
 	var next func()
@@ -64,22 +65,22 @@ func (w *world) checkAvailability(c *client) {
 func (w *world) startTrial(c *client, key []byte, via *node, then func()) {
 	t := &trial{client: c, key: key, began: w.now, strict: w.chance(500)}
 	for _, n := range slices.Concat([]*node{via}, w.owners(key)) {
-		if n.running != nil && !slices.Contains(t.witnesses, n.running) {
-			t.witnesses = append(t.witnesses, n.running)
+		if n.running != nil && !slices.Contains(t.participants, n.running) {
+			t.participants = append(t.participants, n.running)
 		}
 	}
 	if !t.applies() {
 		then()
 		return
 	}
-	wasStarting := slices.ContainsFunc(t.witnesses, func(p *process) bool { return p.n.process == nil })
+	wasStarting := slices.ContainsFunc(t.participants, func(p *process) bool { return p.n.process == nil })
 	w.trial = t
 	t.run(t.operations(), func(served bool) {
 		w.trial = nil
 		for name, met := range map[string]bool{
 			"served":                               true,
 			"served after the faults were held":    w.now > t.began+holdAfter,
-			"served beside a faulty owner":         slices.ContainsFunc(w.owners(key), func(n *node) bool { return !t.isWitness(n.id) }),
+			"served despite a faulty owner":        slices.ContainsFunc(w.owners(key), func(n *node) bool { return !t.isParticipant(n.id) }),
 			"served without etcd":                  !w.meta.available(),
 			"served by an owner that was starting": wasStarting,
 		} {
@@ -122,7 +123,7 @@ func (t *trial) run(operations []func() *operation, done func(served bool)) {
 		return
 	}
 	x := operations[0]()
-	x.via, x.maxNodes, x.retriesLeft = t.witnesses[0].n, 1, 0
+	x.via, x.maxNodes, x.retriesLeft = t.participants[0].n, 1, 0
 	x.then = func(*response) {
 		switch {
 		case x.Outcome == check.OK:
@@ -142,12 +143,12 @@ func (t *trial) run(operations []func() *operation, done func(served bool)) {
 	}
 }
 
-// applies drops the witnesses that a fault has hit, and reports whether the rest must serve the
+// applies drops the participants that a fault has hit, and reports whether the rest must serve the
 // key. During a topology change, they must be a majority of the old and of the new owners.
 func (t *trial) applies() bool {
-	w, coordinator := t.w, t.witnesses[0]
+	w, coordinator := t.w, t.participants[0]
 	var left []*process
-	for _, p := range t.witnesses {
+	for _, p := range t.participants {
 		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] }
 		if p.isSound(t.key) && !slices.ContainsFunc(left, isCut) {
 			left = append(left, p)
@@ -156,7 +157,7 @@ func (t *trial) applies() bool {
 	if len(left) == 0 || left[0] != coordinator || !hasNode(w.meta.topology.Members, coordinator.n) {
 		return false
 	}
-	t.witnesses = left
+	t.participants = left
 	if c := w.meta.topology.Change; c != nil && !hasNode(c.Next, coordinator.n) { // a leaving node refuses writes
 		return false
 	}
@@ -167,7 +168,7 @@ func (t *trial) applies() bool {
 				continue
 			}
 			owners++
-			if t.isWitness(owner.Node) && !w.nodes[owner.Node-1].awaitsOtherOwner() {
+			if t.isParticipant(owner.Node) && !w.nodes[owner.Node-1].awaitsOtherOwner() {
 				sound++
 			}
 		}
@@ -178,15 +179,15 @@ func (t *trial) applies() bool {
 	return !slices.ContainsFunc(left, (*process).isOutvoted)
 }
 
-func (t *trial) isWitness(id uint64) bool {
-	return slices.ContainsFunc(t.witnesses, func(p *process) bool { return p.n.id == id })
+func (t *trial) isParticipant(id uint64) bool {
+	return slices.ContainsFunc(t.participants, func(p *process) bool { return p.n.id == id })
 }
 
 // isSound reports whether the process runs, on a machine with a right clock and a working disk. It
 // may be starting. A crash that only loses unsynced writes leaves a node sound.
 func (p *process) isSound(key []byte) bool {
 	n := p.n
-	return !p.dead && !p.paused && !p.stopping && (n.harm() == 0 || n.isGarbledBeside(key)) && n.removedAt == 0 &&
+	return !p.dead && !p.paused && !p.stopping && (n.harm() == 0 || n.isGarbledElsewhere(key)) && n.removedAt == 0 &&
 		p.w.now >= n.hungUntil && n.hasRoom() && n.hasRightClock()
 }
 
@@ -204,10 +205,11 @@ func (n *node) reaches(o *node) bool {
 	return o.running != nil && !o.running.paused && !n.w.cut[n.id][o.id] && !n.w.cut[o.id][n.id]
 }
 
-// isOutvoted reports the limitation that a node stops coordinating if most clocks differ. Of the
-// clocks that p can read, the wrong ones must be at least two, and at least half.
+// isOutvoted reports whether p may stop coordinating because too many clocks differ from its own.
+// This documented limitation applies if at least two, and at least half, of the clocks that p can
+// read are wrong.
 func (p *process) isOutvoted() bool {
-	const mostClocks = 7 // a node reads its own clock and up to six others
+	const maxClocks = 7 // a node reads its own clock and up to six others
 	clocks, wrong := 0, 0
 	for _, m := range p.w.meta.topology.Members {
 		if o := p.w.nodes[m.ID-1]; p.n.reaches(o) {
@@ -217,11 +219,12 @@ func (p *process) isOutvoted() bool {
 			}
 		}
 	}
-	return wrong >= 2 && 2*wrong >= min(clocks, mostClocks)
+	return wrong >= 2 && 2*wrong >= min(clocks, maxClocks)
 }
 
-// awaitsOtherOwner reports the limitation that, after a crash under per-second sync, a replica
-// serves no reads while one of its ranges has no other owner to compare with.
+// awaitsOtherOwner reports whether n is rebuilding after a crash under per-second sync, and one of
+// its ranges has no other reachable owner. It is a documented limitation that n then serves no
+// reads.
 func (n *node) awaitsOtherOwner() bool {
 	w, p := n.w, n.process
 	if w.sync == core.SyncNow || p == nil || p.Recovery.State().Rebuild != recovery.RebuildFromLive {
@@ -234,10 +237,10 @@ func (n *node) awaitsOtherOwner() bool {
 	return slices.ContainsFunc(p.ReadRing().SegmentsOf(n.id), func(g ring.Segment) bool { return !slices.ContainsFunc(g.Nodes, canCompare) })
 }
 
-// holdsFaults reports whether a trial is in step 3.
+// holdsFaults reports whether a slow trial keeps faults from beginning and ending (step 3).
 func (w *world) holdsFaults() bool { return w.trial != nil && w.now > w.trial.began+holdAfter }
 
-// afterHold is like after, but also waits while the faults are held.
+// afterHold is like after, but also waits while a trial holds the faults.
 func (w *world) afterHold(d time.Duration, f func()) {
 	w.after(d, func() {
 		if w.holdsFaults() {

@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
-// TestPlantedOutages pairs each excuse for an unavailable key with a case just outside it. The
-// owner c is dead in all of them, so the key needs both a and b.
+// TestPlantedOutages pairs each accepted reason for an unavailable key with a similar case that the
+// check must not accept. The owner c is dead in all of them, so the key needs both a and b.
 func TestPlantedOutages(t *testing.T) {
 	const excused, served, reported = "excused", "served", "reported"
 	others := func(s *script) []*node {

@@ -180,8 +180,8 @@ func (w *world) restoreBackup() {
 		r.keys, r.tokens = append(r.keys, stored), append(r.tokens, ring.TokenOf(stored))
 	}
 	r.startCluster(true)
-	r.remedies.impatient = false
-	r.attend()
+	r.remedies.forcesNeedlessly = false
+	r.followRunbook()
 	if r.runUnderFaults("the restore", r.commands()...) {
 		r.compare()
 		w.stats.Restores++

@@ -11,8 +11,8 @@ import (
 // Situation is a rare event that a campaign must reach, such as a crash at one call site.
 type Situation struct{ Group, Name string }
 
-// Coverage counts how often each situation has occurred. A count of zero means that the situation
-// was possible.
+// Coverage counts how often each situation has occurred. An entry with a count of zero is a
+// situation that is expected but has not occurred.
 type Coverage map[Situation]int
 
 // count records an occurrence of a situation.
@@ -28,7 +28,7 @@ func (c Coverage) Add(other Coverage) {
 	}
 }
 
-// Missed returns the situations that were possible and have not occurred.
+// Missed returns the expected situations that have not occurred.
 func (c Coverage) Missed() []Situation {
 	return slices.DeleteFunc(c.sorted(), func(s Situation) bool { return c[s] > 0 })
 }

@@ -17,11 +17,12 @@ import (
 // Overview of crashes at syncs
 //
 // A call of the store never yields, so no other fault can fall between two fsyncs of one event.
-// The store therefore offers a crash after every call that makes something durable:
+// The store itself may therefore crash the node after every call that syncs:
 //
-//  1. The call stack identifies the site. Its chance grows with the mean time between its visits in
-//     this run, and faster than that time, because most runs never reach a rare site. Some sites
-//     belong to the end of a recovery, so a first visit may crash even while the cluster settles.
+//  1. The call stack identifies the crash site. The probability of a crash grows faster than
+//     linearly with the mean time between the site's calls in this run, because most runs never
+//     reach a rare site. Some sites belong to the end of a recovery, so the first call of a site
+//     may crash even after all other faults have ended.
 //  2. The node crashes at once, or just before its next sync. By then it may have acted on the
 //     write, which a dropped tail can still destroy.
 //  3. A panic unwinds the event or the task. The store ignores the calls of deferred functions.
@@ -80,7 +81,7 @@ func (n *node) offerCrash() {
 		return
 	}
 	rarity := float64(w.now) / float64(w.syncVisits[stack]) / float64(w.syncCrashScale)
-	if w.rng.Float64() >= min(0.3, rarity*math.Sqrt(rarity)) { // leaves a chance to the next syncs
+	if w.rng.Float64() >= min(0.3, rarity*math.Sqrt(rarity)) { // the cap lets most nodes reach the following syncs
 		return
 	}
 	p.crashSite = stack
@@ -89,7 +90,7 @@ func (n *node) offerCrash() {
 	}
 }
 
-// beforeSync crashes a node that offerCrash has let continue.
+// beforeSync crashes the node if offerCrash has postponed a crash until the next sync.
 func (n *node) beforeSync() {
 	if p := n.running; p.executing && p.crashSite != "" && !n.w.healing {
 		p.crashNow()
@@ -101,7 +102,8 @@ func (p *process) crashNow() {
 	panic(errKilled)
 }
 
-// execute runs an event of the process, and then its tasks.
+// execute runs an event of the process, and then its tasks. If they crash at a sync, it recovers
+// from the panic and kills the node.
 func (p *process) execute(f func()) {
 	if !p.executing {
 		p.executing = true
@@ -143,7 +145,7 @@ func (s store) write(synced bool, change func() error) error {
 	if synced {
 		s.n.beforeSync()
 	}
-	wasFull := s.Full // only for the node's own writes
+	wasFull := s.Full // a full disk must not refuse the simulator's own writes
 	s.Full = s.n.space == noSpace
 	err := change()
 	s.Full = wasFull

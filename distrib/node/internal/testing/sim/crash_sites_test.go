@@ -31,7 +31,7 @@ var unreachedSites = map[string]string{
 
 const belowStore = "it implements the store on the engine"
 
-// syncingNames are the functions that sync without an argument that says so.
+// syncingNames are the functions that sync although they take no core.Sync argument.
 var syncingNames = []string{"Acknowledge", "Backfill", "ClearDroppedTail", "SetLost", "Sync", "SyncTo", "SyncTwice", "setDurably", "setLost"}
 
 // maySync reports whether a call may make a write to the store durable.

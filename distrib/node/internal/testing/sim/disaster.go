@@ -27,8 +27,8 @@ type disaster struct {
 	intact map[*node]map[string]core.Record // the records of the members that have lost no data
 }
 
-// onLoss is called when n has lost data. A node need not exceed an incarnation of which no record
-// remains.
+// onLoss is called when n has lost data. If no disk records a node's last incarnation any longer,
+// that node may use the incarnation again.
 func (d *disaster) onLoss(n *node) {
 	delete(d.intact, n)
 	for _, o := range n.w.nodes {
@@ -36,8 +36,8 @@ func (d *disaster) onLoss(n *node) {
 	}
 }
 
-// canHarm allows any further loss, as long as the nodes can find their cluster, a member remains,
-// and the running nodes can tell an old copy.
+// canHarm reports whether the recovery must tolerate h on n. Further data may be lost only if the
+// metadata store exists, another member remains, and no other node has an old copy of its store.
 func (d *disaster) canHarm(n *node, h harm) bool {
 	w := n.w
 	stays := func(o *node) bool { return o != n && hasNode(w.meta.topology.Members, o) }
@@ -99,7 +99,8 @@ func (w *world) recoverFromDisaster() {
 }
 
 // destroy empties the disks of the nodes, or stops them for good. If keepOne is set, the first
-// always comes back. It may come back with an old copy, if etcd and all running nodes can tell.
+// always comes back. It may come back with an old copy, if etcd and all other nodes know a later
+// incarnation.
 func (w *world) destroy(nodes []*node, keepOne bool) {
 	old := nodes[0].oldCopies()
 	restores := !w.meta.isLost && len(old) > 0 && w.chance(300)
@@ -130,7 +131,8 @@ func (w *world) checkSurvivors(want map[string]core.Record) {
 	}
 }
 
-// awaitRecovery is the wait of kvctl cluster recover. If it fails, the operator starts again.
+// awaitRecovery waits for a forced recovery to finish, as kvctl cluster recover does. After a
+// timeout, the operator forces another recovery.
 func (w *world) awaitRecovery(ctx context.Context, p *process) error {
 	if w.remedies.mustForce {
 		return fmt.Errorf("the recovery has not begun: %w", w.remedies.lastFailure)

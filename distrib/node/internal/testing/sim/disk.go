@@ -57,8 +57,9 @@ func (n *node) checkDisk(s *storetest.Mem) {
 	}
 }
 
-// checkDroppedTail checks the disk that a dropped tail would leave. It follows each change that
-// bypasses the WAL, because only then is that disk unlike any that the node has seen.
+// checkDroppedTail checks the disk that a dropped tail would leave. The caller has just changed the
+// store without the WAL. Only after such a change can a dropped tail produce a state that the store
+// has never had.
 func (s store) checkDroppedTail() {
 	if s.n.w.syncVisits != nil {
 		s.n.checkDisk(s.DropLastSync())
@@ -106,7 +107,8 @@ func (n *node) checkRegisterEntries(disk *storetest.Mem, lost damage.Keys) {
 	}
 }
 
-// checkDeadlines checks that the index of deadlines is incomplete, or has every entry of a new one.
+// checkDeadlines checks that the index of deadlines is incomplete, or has every entry that
+// rebuilding it would create.
 func (n *node) checkDeadlines(disk *storetest.Mem) {
 	lower, upper := []byte{byte(core.SpaceDeadline)}, []byte{byte(core.SpaceDeadline) + 1}
 	rebuilt := copyOf(disk)
@@ -123,8 +125,9 @@ func (n *node) checkDeadlines(disk *storetest.Mem) {
 	}))
 }
 
-// checkRecheck checks that the node will still check the versions that only its memory distrusted.
-// The stored progress must not have passed them.
+// checkRecheck checks that a crash does not make the node skip unverified parts of its index of
+// versions. distrusted has the tokens that were marked as unverified only in memory. The stored
+// progress of the recheck must not have passed them.
 func (n *node) checkRecheck(distrusted damage.Tokens) {
 	var progress struct{ Next uint64 }
 	if b := metaOn(n.store, "recheck"); b != nil {
@@ -138,7 +141,7 @@ func (n *node) checkRecheck(distrusted damage.Tokens) {
 	}
 }
 
-// bounds holds the values of a node that must survive every crash.
+// bounds holds the monotonic values of a node, which no crash may lower.
 type bounds struct {
 	epoch   uint64 // the acceptor refuses older epochs
 	fence   uint64 // the node refuses all requests from older epochs
@@ -168,7 +171,8 @@ func boundsOn(disk core.Store) bounds {
 	return bounds{numberOn(disk, "fence"), progress.Fence, distrib.Timestamp(numberOn(disk, "ceiling"))}
 }
 
-// openStore returns the node's store for the process. Earlier processes may have used its bounds.
+// openStore returns the node's store for the process. The stored bounds count as used, because
+// earlier processes may have relied on them.
 func (p *process) openStore() store {
 	p.used = bounds{}
 	if p.n.corruption == nil {

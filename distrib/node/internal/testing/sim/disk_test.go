@@ -18,7 +18,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
-// TestPlantedDisks checks that a crash reveals a disk just outside each exception of checkCrash.
+// TestPlantedDisks checks that checkCrash accepts an inconsistent disk only while the matching
+// exception applies.
 func TestPlantedDisks(t *testing.T) {
 	setMeta := func(n *node, name string, value []byte) {
 		mustNot(store{n.store, n}.Apply([]core.Op{{Key: metaKey(name), Value: value}}, core.SyncNow))

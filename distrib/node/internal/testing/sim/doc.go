@@ -38,8 +38,8 @@
 //     that manages embedded members does not run. It starts with a topology that lists the first
 //     nodes, so no node creates a cluster. Later nodes register themselves.
 //   - Gossip and its failure detector; see gossip.go.
-//   - The administrative RPCs, except for backups, restores and the remedies after faults. The
-//     operator writes other plans to the metadata store directly.
+//   - The administrative RPCs, except for backups, restores and the commands that the runbook
+//     prescribes after faults. The operator writes other plans to the metadata store directly.
 //
 // # Workloads
 //
@@ -63,7 +63,7 @@
 //     Most of those seeds have nine nodes, so that a round can skip a node that is down.
 //   - In every seed, a page has one or two keys. Two keys share a token unless a namespace
 //     separates them.
-//   - In some seeds, half of the values are collections; see values.go.
+//   - In about a third of the seeds, half of the values are collections; see values.go.
 //   - In every sixth seed, a namespace is dropped and recreated under load; see namespaces.go.
 //   - In every third seed, a client scans the ring; see scan.go.
 //   - Every sixth seed makes backups and restores the last into a second cluster; see backup.go.
@@ -82,9 +82,9 @@
 //     it starts, rebuilds or heals; see crash_sites.go.
 //   - A machine is lost for good. Its successor may take its name or its address. A node restarts
 //     at another address, or with a wrong name.
-//   - Any fault can hit a node that is starting, rebuilding or healing, but only one node at a time
-//     loses data; see harm.go. In a quarter of the seeds, faults repeat on one node while etcd or
-//     its peers are down; see repeated_faults.go.
+//   - Any fault can hit a node that is starting, rebuilding or healing. Outside a disaster, only
+//     one node at a time loses data; see harm.go. In a quarter of the seeds, faults repeat on one
+//     node while etcd or its peers are down; see repeated_faults.go.
 //   - An entry becomes undecodable: a record, a register, a hint, a version or a digest; see
 //     undecodable.go.
 //   - A node's disk is nearly or entirely full; see full_disk.go.
@@ -103,13 +103,14 @@
 //     ONE may be stale if its replica has been removed (unnoticedRemovals).
 //   - No dot is issued twice, no write is applied with two dots, and each value that is read equals
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
-//   - After each crash, the derived entries on the disk match its records or are marked as
-//     untrusted. The fences and the clock's ceiling cover all values that were used; see disk.go.
+//   - After each crash, a disk's indexes and digests match its records or are marked as untrusted.
+//     Its stored epochs and clock ceiling are at least those that the node has used; see disk.go.
 //   - A replica answers for a key whose record and register are intact, whatever else is damaged.
 //   - Values keep their types, and each write reports a replica's number of siblings.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
-//   - While faults last, a key is served if a majority of its owners is sound; see availability.go.
+//   - While faults last, a key is served if a majority of its owners is connected and has no fault;
+//     see availability.go.
 //   - A node's incarnation increases, and only an old copy of a store is moved aside; see harm.go.
 //   - The report of a forced recovery names the destroyed nodes and ranges; see report.go.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.
@@ -117,4 +118,9 @@
 //   - At the end, the records have every acknowledged linearizable write, before any read repair.
 //   - At the end, the owners of each key agree, no hints or dirty slots remain, no topology change
 //     is stuck, and the owners have every version that other nodes have or had when they left.
+//
+// # Coverage
+//
+// A run counts the rare situations that it has reached, such as a crash at each synced call or a
+// fault in each phase of a recovery. A large campaign fails if it misses one; see coverage.go.
 package sim

@@ -25,8 +25,8 @@ func (w *world) fillDisk(n *node, duration time.Duration) {
 	w.afterHold(2*duration, func() { n.space = ampleSpace })
 }
 
-// keepDiskFull leaves one disk full after all other faults have ended, and may strike one more
-// node. The other nodes must recover and receive their hints meanwhile.
+// keepDiskFull leaves one disk full after all other faults have ended, and may inject a fault into
+// one more node. The other nodes must recover and receive their hints meanwhile.
 func (w *world) keepDiskFull() {
 	full := w.victim()
 	// A rebuild may have to wait for another rebuild, and so for space.
@@ -39,17 +39,17 @@ func (w *world) keepDiskFull() {
 	if n := w.victim(); n != full {
 		w.inject([]fault{crash, wipe, corrupt}[w.rng.IntN(3)], n)
 	}
-	for end := w.now + time.Minute; applies() && w.pendingBeside(full) != ""; w.run(w.now + 500*time.Millisecond) {
+	for end := w.now + time.Minute; applies() && w.pendingWorkDespite(full) != ""; w.run(w.now + 500*time.Millisecond) {
 		if w.now > end {
-			w.history.violation(w, "while only the disk of %s is full, %s", full.name(), w.pendingBeside(full))
+			w.history.violation(w, "while only the disk of %s is full, %s", full.name(), w.pendingWorkDespite(full))
 			break
 		}
 	}
 	full.space = ampleSpace
 }
 
-// pendingBeside returns work that does not need the space of a full node, or "".
-func (w *world) pendingBeside(full *node) string {
+// pendingWorkDespite describes unfinished work that needs no space on the full node, or returns "".
+func (w *world) pendingWorkDespite(full *node) string {
 	for _, n := range w.presentNodes() {
 		if !n.healthy() && n.removedAt == 0 { // the others refuse a node that is being removed as dead
 			return n.name() + " does not recover"

@@ -14,7 +14,8 @@ type gossip struct {
 	state    core.NodeState            // the latest argument of SetState
 	spread   core.NodeState            // the state that the other nodes can see
 	heard    map[uint64]core.NodeState // the last state seen of each peer
-	// Gossip probes only the peers that it has met. It judges the others by failed requests.
+	// Gossip probes only the peers that it has been in contact with (met). It derives the status of
+	// any other peer from the failed requests to that peer.
 	met      map[uint64]bool
 	failures map[uint64]failures
 }

@@ -9,9 +9,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
 
-// This file keeps the simulator's own account of what it has done to each disk. That account
-// decides which faults the cluster must tolerate, which keys it must serve, and what a node may
-// report. A node's own state only shows when a harm has ended.
+// This file tracks the faults that have left a node's replica incomplete, which it calls harms. The
+// checks use this record to decide which further faults the cluster must tolerate, which keys it
+// must serve, and which losses it may report. They do not trust a node's own state, except to learn
+// that the node has recovered.
 
 // harm is a set of reasons why a node's replica is incomplete.
 type harm uint8
@@ -27,8 +28,8 @@ const (
 	dataLoss = lostTail | corrupted | lostStore | lostNode
 )
 
-// account is the simulator's record of one node.
-type account struct {
+// faultRecord holds the harms and the incarnations of one node, as the simulator has observed them.
+type faultRecord struct {
 	harms   harm
 	addedAt time.Duration // before then, the node's name may have meant another node
 	// onlyGarbled means that the harms consist of undecodable entries.
@@ -39,13 +40,15 @@ type account struct {
 	used      uint64 // the incarnation of the last start that finished
 	allocated uint64 // the incarnation in the store, as of the last call of noteIncarnation
 	highest   uint64 // the highest value of allocated
-	// orderedAt is the time from which a clock gives a new store a higher incarnation.
+	// orderedAt is the time from which an incarnation that is derived from a correct clock exceeds
+	// all earlier incarnations of the node.
 	orderedAt time.Duration
 	lostAt    time.Duration // when the node last lost its store
 	isOldCopy bool          // the store is a copy from before a later start
 }
 
-// harm returns the harms from which the node has not recovered.
+// harm returns the harms from which the node has not recovered. It also clears n.harms if the node
+// has recovered or has been removed.
 func (n *node) harm() harm {
 	switch p := n.process; {
 	case n.left && !n.w.isListed(n):
@@ -78,7 +81,8 @@ func hasNode(list []core.Member, n *node) bool {
 
 // canHarm reports whether the cluster must tolerate h on n without losing a quorum write. The node
 // may be in any state, and the others may be down. Only one node at a time loses data. Corruption
-// does not meet a torn write, because the operator would have to accept a loss.
+// never coincides with a torn write on another node, because the operator would have to accept a
+// loss.
 func (w *world) canHarm(n *node, h harm) bool {
 	t := w.meta.topology
 	if w.disaster != nil {
@@ -120,8 +124,8 @@ func (n *node) replaceDisk(d disk, downtime time.Duration) {
 	n.suffer(lostStore)
 }
 
-// oldCopies returns the backups that etcd and each other node know to be old. A node cannot detect
-// any other copy while those that know better are down.
+// oldCopies returns the backups that etcd and each other node know to be old. A node could not
+// recognize any other backup as old while the peers that know a later incarnation are down.
 func (n *node) oldCopies() []disk {
 	known := n.knownIncarnation()
 	return slices.DeleteFunc(slices.Clone(n.backups), func(d disk) bool { return must(replica.LastIncarnation(d.store)) >= known })
@@ -151,8 +155,9 @@ func (n *node) recordedIncarnations() []uint64 {
 	return list
 }
 
-// noteIncarnation follows the incarnation in the node's store. A node that has lost its store takes
-// the time in seconds, from clocks that may differ by two seconds. Each start adds one.
+// noteIncarnation records the incarnation in the node's store, and advances orderedAt. A node that
+// has lost its store uses the time in seconds as its incarnation, and clocks may differ by two
+// seconds. Each later start adds one to the incarnation.
 func (n *node) noteIncarnation() {
 	stored := must(replica.LastIncarnation(n.store))
 	if stored != n.allocated && stored != 0 {
@@ -165,8 +170,8 @@ func (n *node) noteIncarnation() {
 }
 
 // canOrderLoss reports whether a new store of n must get a higher incarnation than all earlier
-// ones. Either every node that it could ask knows the last one, or most clocks are right and have
-// passed it.
+// ones. That is so if etcd and all peers know the last incarnation, or if most clocks are correct
+// and have passed it.
 func (n *node) canOrderLoss() bool {
 	n.noteIncarnation()
 	return n.highest <= n.knownIncarnation() || (n.w.clocks != arbitraryClocks && n.w.now >= n.orderedAt)

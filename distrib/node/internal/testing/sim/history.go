@@ -31,8 +31,8 @@ type keyHistory struct {
 	proposed map[register.HistoryEntry]vclock.Dot // the dots of linearizable writes, decided or not
 	highest  register.State                       // the accepted value with the highest ballot
 	reaped   []distrib.Sibling                    // tombstones and expired values that any node has reaped
-	stored   []storedRecord
-	gone     []*write // the writes that an excused loss has left without a copy
+	stored   []storedRecord                       // see checkSiblingCount
+	gone     []*write                             // the writes that an excused loss has left without a copy
 }
 
 // write is a client's write together with its fate in the cluster.

@@ -218,7 +218,7 @@ func (n *node) everything(disk core.Store, key []byte) core.Record {
 
 // recordOn returns the record of a key under a prefix of a store, without its large values.
 func recordOn(disk core.Store, prefix, key []byte) core.Record {
-	b, err := legible{disk}.Get(core.HeadKey(prefix, ring.TokenOf(key).Hi, key))
+	b, err := decodableStore{disk}.Get(core.HeadKey(prefix, ring.TokenOf(key).Hi, key))
 	if errors.Is(err, core.ErrNotFound) {
 		return nil
 	}

@@ -166,7 +166,7 @@ func (m *metaClient) Watch(ctx context.Context, changed func(*core.Topology, int
 			continue
 		}
 		m.cache(w.meta)
-		m.stale = nil // package node probes the store for that
+		m.stale = nil // in production, a probe in package node does this
 		changed(w.meta.topology, w.meta.revision)
 		_ = s.Wait(ctx, p.metaChanged, sched.Forever) // the loop checks ctx
 	}

@@ -13,19 +13,20 @@ import (
 )
 
 // This file drops and recreates one namespace again and again, while requests use its name. A drop
-// reaches the nodes at different times, so the history of the other keys does not apply. Each key
-// is written once, and these checks take its place:
+// reaches the nodes at different times, so the usual checks of a history do not apply. Instead,
+// each key is written once, and these rules are checked:
 //
 //   - A request never uses a generation of the namespace that had a successor when it began.
 //   - A write that is acknowledged before its generation is dropped has been stored.
 //   - In the end, no disk has a key of a dropped generation.
 
-// reusesNamespace excludes the seeds with backups, whose restore does not create that namespace.
+// reusesNamespace reports whether a seed runs this workload. It excludes the seeds with backups,
+// because a restore does not create the namespace.
 func reusesNamespace(seed uint64) bool { return seed%6 == 2 }
 
 const reusedName = "reused"
 
-// namespaceReuse is the state of that workload.
+// namespaceReuse is the state of the workload.
 type namespaceReuse struct {
 	w       *world
 	current *core.Namespace // the latest generation that has been published

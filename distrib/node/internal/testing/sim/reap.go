@@ -65,7 +65,7 @@ func (n *node) checkDiskForZombies(key []byte, floor ring.Floor) {
 
 // registerOn returns the state of a key's register in a store.
 func registerOn(disk core.Store, key []byte) register.State {
-	return must(replica.New(replica.Options{Store: legible{disk}, Prefix: core.DataPrefix()}).Register(key))
+	return must(replica.New(replica.Options{Store: decodableStore{disk}, Prefix: core.DataPrefix()}).Register(key))
 }
 
 // reapEverything lets reaping resume on the healed cluster. The keys that are dead must then

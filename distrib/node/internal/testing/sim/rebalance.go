@@ -63,7 +63,7 @@ func (n *node) replicaOn(s core.Store) *replica.Replica {
 }
 
 func (n *node) replicaAt(s core.Store, prefix []byte) *replica.Replica {
-	return replica.New(replica.Options{Store: legible{s}, Prefix: prefix, Node: n.id})
+	return replica.New(replica.Options{Store: decodableStore{s}, Prefix: prefix, Node: n.id})
 }
 
 // accepted returns the ballot of the last value that the node has durably accepted for a key.

@@ -13,22 +13,22 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
-// This file is the operator who follows the runbook after faults. Any command may be refused, but
-// the cluster must become healthy once the faults have ended.
+// This file simulates an operator that follows the runbook after faults. Any command may be
+// refused, but the cluster must become healthy once the faults have ended.
 
 // remedies is the state of that operator.
 type remedies struct {
-	busy       bool
-	forcing    bool    // a call of forceRecovery is in progress
-	impatient  bool    // the operator also forces recoveries that no node has asked for
-	mustForce  bool    // a disaster or a refused plan calls for a forced recovery
-	unreplaced []*node // the lost nodes that have no successor yet
+	busy             bool    // a command is in progress
+	forcing          bool    // a call of forceRecovery is in progress
+	forcesNeedlessly bool    // the operator also forces recoveries that no node has asked for
+	mustForce        bool    // a disaster or a refused plan calls for a forced recovery
+	unreplaced       []*node // the lost nodes that have no successor yet
 	// removesFirst means that a lost member is removed before its successor starts. Otherwise the
 	// operator waits for a node that can replace it.
 	removesFirst bool
-	// vetted is the value of harmsDone, plus one, for which a node accepted the removal of a dead
-	// node after it had heard from all others.
-	vetted      int
+	// approvedAt is harmsDone+1 as of the last removal of a dead node that a node approved with
+	// answers from all its peers. It is 0 before the first such removal.
+	approvedAt  int
 	lastFailure error
 }
 
@@ -57,20 +57,20 @@ func (w *world) lostMachine() *node {
 	return nil
 }
 
-// attend runs the operator's commands, one at a time, until the run ends.
-func (w *world) attend() {
+// followRunbook runs the operator's commands, one at a time, until the run ends.
+func (w *world) followRunbook() {
 	w.after(w.between(200*time.Millisecond, 2*time.Second), func() {
 		w.startSuccessor()
 		call := w.nextRemedy()
 		if call == nil {
-			w.attend()
+			w.followRunbook()
 			return
 		}
 		w.remedies.busy = true
 		nodes := w.presentNodes()
 		w.callProcess(nodes[w.rng.IntN(len(nodes))], call, func(err error) {
 			w.remedies.busy, w.remedies.forcing, w.remedies.lastFailure = false, false, err
-			w.attend()
+			w.followRunbook()
 		})
 	})
 }
@@ -106,7 +106,7 @@ func (w *world) nextRemedy() command {
 	switch c := t.Change; {
 	case w.disaster != nil && slices.ContainsFunc(w.nodes, (*node).cannotHeal) && w.chance(500):
 		return whenStarted(acceptCorruption)
-	case r.mustForce, w.asksForRecovery(), r.impatient && !w.loadStopped() && w.chance(200):
+	case r.mustForce, w.asksForRecovery(), r.forcesNeedlessly && !w.loadStopped() && w.chance(200):
 		return w.forceRecovery
 	case c != nil && lost != nil && !slices.Contains(c.Dead, lost.id):
 		return whenStarted(w.abortChange)
@@ -135,8 +135,8 @@ func (w *world) pendingRemedy() string {
 }
 
 // mayNeedRecovery reports whether the faults justify a forced recovery: one node has lost its store
-// or is gone, and the replica of another is incomplete. A removal that a node has vetted must
-// finish without one.
+// or is gone, and the replica of another is incomplete. An approved removal must finish without a
+// forced recovery, unless a further harm has followed it.
 func (w *world) mayNeedRecovery() bool {
 	if w.disaster != nil {
 		return true
@@ -149,11 +149,11 @@ func (w *world) mayNeedRecovery() bool {
 			harmed++
 		}
 	}
-	return lost > 0 && lost+harmed > 1 && w.remedies.vetted != w.harmsDone+1
+	return lost > 0 && lost+harmed > 1 && w.remedies.approvedAt != w.harmsDone+1
 }
 
 // asksForRecovery reports whether the health report of a node asks for a forced recovery. The
-// operator ignores a request without a cause, so that the run fails.
+// operator ignores a request that the faults do not justify, so that the run fails.
 func (w *world) asksForRecovery() bool {
 	return w.mayNeedRecovery() && slices.ContainsFunc(w.presentNodes(), func(n *node) bool {
 		if n.process == nil {
@@ -167,7 +167,7 @@ func (w *world) asksForRecovery() bool {
 // cannotHeal reports whether the node asks for kvctl repair --accept-loss.
 func (n *node) cannotHeal() bool { return n.process != nil && n.process.Repairer.StorageHealth().Stuck }
 
-// acceptCorruption is kvctl repair --accept-loss.
+// acceptCorruption simulates kvctl repair --accept-loss.
 func acceptCorruption(ctx context.Context, p *process) error {
 	if !p.n.cannotHeal() {
 		return nil
@@ -176,7 +176,7 @@ func acceptCorruption(ctx context.Context, p *process) error {
 	return p.Repairer.Repair(ctx, &api.RepairRequest{AcceptLoss: true}, func(*api.RepairProgress) error { return nil })
 }
 
-// changeMembers is kvctl cluster plan and commit.
+// changeMembers simulates kvctl cluster plan and commit.
 func (w *world) changeMembers(change *api.Change) command {
 	return whenStarted(func(ctx context.Context, p *process) error {
 		plan, err := p.Rebalancer.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{change}})
@@ -188,7 +188,7 @@ func (w *world) changeMembers(change *api.Change) command {
 		case err == nil && change.Kind != string(topology.Join):
 			w.count("operator", "a lost node is removed")
 			if p.unanswered == unanswered {
-				w.remedies.vetted = harmsDone + 1
+				w.remedies.approvedAt = harmsDone + 1
 			}
 		case err != nil && strings.Contains(err.Error(), "kvctl cluster recover --lost") && w.mayNeedRecovery():
 			w.count("operator", "a removal is refused")

@@ -13,7 +13,7 @@ func hasRepeatedFaults(seed uint64) bool { return seed%8 == 1 || seed%16 == 6 ||
 // configureRepeatedFaults adapts a scenario to repeatFaults.
 func (w *world) configureRepeatedFaults() {
 	w.loadDuration, w.operationRate, w.maxFaultGap = 20*time.Second, 15, 8*time.Second
-	w.remedies.impatient = w.chance(400)
+	w.remedies.forcesNeedlessly = w.chance(400)
 	for f := range numFaults {
 		if f >= hungDisk && !slices.Contains(w.faultKinds, f) && (f == hungDisk || w.chance(400)) { // the nodes must monitor their disks
 			w.faultKinds = append(w.faultKinds, f)
@@ -22,7 +22,7 @@ func (w *world) configureRepeatedFaults() {
 }
 
 // repeatFaults hits one node again and again, while etcd and some of the node's peers are down.
-// Other peers are down in each round, so they know different parts of the node's past.
+// Each round takes down different peers, so that they know different incarnations of the node.
 func (w *world) repeatFaults() {
 	target := w.wrongNode
 	favored := slices.DeleteFunc([]fault{wipe, wipe, restore, corrupt, tornTail, lose}, func(fault) bool { return w.chance(600) })
@@ -94,7 +94,7 @@ func (w *world) hitRecoveries(last map[*node]string) {
 }
 
 // injectAny injects a fault of any kind, not only of the scenario's. It favors the loss of data,
-// which the rule of canHarm often forbids.
+// because canHarm often forbids that.
 func (w *world) injectAny(n *node) {
 	f := fault(w.rng.IntN(int(numFaults)))
 	if loss := []fault{wipe, restore, corrupt, damagedTail, lose}[w.rng.IntN(5)]; w.chance(300) && w.canInject(loss, n) {
@@ -139,7 +139,8 @@ func (w *world) countFault(f fault, n *node) {
 	}
 }
 
-// expectFaults requires each fault in each phase, and the operator's rare steps.
+// expectFaults requires a large campaign to inject each fault in each phase of a recovery, and to
+// reach the operator's rare actions.
 func (w *world) expectFaults() {
 	for _, name := range []string{"a node takes a used name", "a node takes a used address", "a removal is refused", "a lost node is removed"} {
 		w.expect("operator", name)

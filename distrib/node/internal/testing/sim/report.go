@@ -7,7 +7,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// forceRecovery is kvctl cluster recover, without its wait for the end.
+// forceRecovery simulates kvctl cluster recover, and checks its report. It does not wait for the
+// recovery to finish.
 func (w *world) forceRecovery(ctx context.Context, p *process) error {
 	if p.View() == nil {
 		return errBroken
@@ -21,10 +22,10 @@ func (w *world) forceRecovery(ctx context.Context, p *process) error {
 			q.Lost = append(q.Lost, m.Name)
 		}
 	}
-	harmsDone, wasStarting, before := w.harmsDone, p.n.process == nil, map[*node]account{}
+	harmsDone, wasStarting, before := w.harmsDone, p.n.process == nil, map[*node]faultRecord{}
 	for _, n := range w.nodes {
 		n.harm()
-		before[n] = n.account
+		before[n] = n.faultRecord
 	}
 	w.remedies.forcing = true
 	report, err := p.Recover(ctx, q)
@@ -42,9 +43,9 @@ func (w *world) forceRecovery(ctx context.Context, p *process) error {
 }
 
 // checkReport compares the report of a forced recovery with the harms of the nodes. A node may have
-// recovered during the call, so the report must have the harms that remain, and may have those from
-// before.
-func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*node]account) {
+// recovered during the call, so the report must list the harms that remain, and may list the
+// earlier ones.
+func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*node]faultRecord) {
 	isEmptied := func(n *node) bool {
 		return n.harm()&^tornWrite == lostStore && !before[n].lossAccepted && (n.process == nil || !n.process.Recovery.State().HasRegisters())
 	}

@@ -107,7 +107,7 @@ type scenario struct {
 	digestLeafBytes int64         // see server.Options
 	upgrades        bool          // see hasUpgrade
 	repairInterval  time.Duration // see server.Options
-	syncCrashScale  time.Duration // a site with visits this far apart is rare; 0 disables crash_sites.go
+	syncCrashScale  time.Duration // the time between calls at which a crash site counts as rare; 0 disables those crashes
 	storageFaults   []fault       // these occur in addition to faultKinds
 	typedValues     bool          // see values.go
 	dropWakeUps     bool          // see server.Options
@@ -127,7 +127,7 @@ func Run(o Options) *Result {
 	w.injectFaults()
 	w.expectFaults()
 	w.injectStorageFaults()
-	w.attend()
+	w.followRunbook()
 	w.checkAvailability(w.addClient())
 	if hasRepeatedFaults(o.Seed) {
 		w.repeatFaults()

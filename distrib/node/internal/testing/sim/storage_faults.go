@@ -19,8 +19,8 @@ func (w *world) chooseStorageFaults() {
 	}
 }
 
-// injectStorageFaults repeats each of the scenario's storage faults until the load ends. As one of
-// many faultKinds, they would too rarely meet each other or a crash.
+// injectStorageFaults repeats each of the scenario's storage faults until the load ends. If they
+// were only drawn from faultKinds, they would too rarely coincide with each other or with a crash.
 func (w *world) injectStorageFaults() {
 	for _, name := range spaceNames {
 		w.expect("undecodable entry", name)

@@ -13,8 +13,9 @@ import (
 )
 
 // An undecodable entry has valid checksums, so only the node's decoders can find it. The simulator
-// puts garbage in front of the value. Its checks then see either the old value, or no entry. A
-// record may instead get a copy with a flipped bit in its token.
+// garbles an entry by putting garbage in front of its value. The simulator's own checks see either
+// the original value (ungarble) or no entry (decodableStore). A record may instead be misplaced: it
+// gets a copy with a flipped bit in its token.
 
 // garbage is neither a varint nor the number of a format.
 var garbage = bytes.Repeat([]byte{0xff}, 11)
@@ -37,7 +38,8 @@ func isDerived(storeKey []byte) bool {
 	return storeKey[0] == byte(core.SpaceVersion) || storeKey[0] == byte(core.SpaceDigest)
 }
 
-// garble makes a random entry of n undecodable. A derived entry may become so on other nodes too.
+// garble makes a random entry of n undecodable. If the entry is derived, garble may also damage it
+// on other nodes.
 func (w *world) garble(n *node) {
 	entries := n.entriesIn([]core.Space{core.SpaceData, core.SpaceRegister, core.SpaceVersion, core.SpaceDigest}[w.rng.IntN(4)])
 	if hints := n.entriesIn(core.SpaceHint); len(hints) > 0 && w.chance(700) { // they are short-lived
@@ -56,8 +58,8 @@ func (w *world) garble(n *node) {
 	}
 }
 
-// withCollisions adds the entry of a colliding key to that of a record or a hint. Outside ordered
-// namespaces, a node gives up all keys of a damaged token.
+// withCollisions returns storeKey and, unless that is derived, the entry of any key with the same
+// token. Outside ordered namespaces, a node discards all keys of a damaged token.
 func withCollisions(storeKey []byte) [][]byte {
 	for i, key := range collidingKeys {
 		if prefix, found := bytes.CutSuffix(storeKey, append(bytes.Clone(key), 0)); found && !isDerived(storeKey) {
@@ -83,7 +85,7 @@ func (n *node) entriesIn(space core.Space) (entries [][]byte) {
 }
 
 func (n *node) garbleEntry(storeKey []byte, misplace bool) {
-	value, err := legible{n.store}.Get(storeKey)
+	value, err := decodableStore{n.store}.Get(storeKey)
 	if err != nil || n.corruption != nil {
 		return
 	}
@@ -133,8 +135,8 @@ func (n *node) hasGarbledData() bool {
 	return slices.ContainsFunc(n.garbled, isData) && slices.ContainsFunc(slices.Concat(n.garbledIn(n.store), n.garbledIn(n.store.Crash(0))), isData)
 }
 
-// isGarbledBeside reports whether the node's only harms are undecodable entries of other tokens.
-func (n *node) isGarbledBeside(key []byte) bool {
+// isGarbledElsewhere reports whether the node's only harms are undecodable entries of other tokens.
+func (n *node) isGarbledElsewhere(key []byte) bool {
 	return n.onlyGarbled && !slices.ContainsFunc(n.garbled, func(storeKey []byte) bool {
 		token, _, _, err := core.ParseKey(storeKey[:1], storeKey)
 		return err == nil && !isDerived(storeKey) && token == ring.TokenOf(key).Hi
@@ -167,8 +169,8 @@ func (n *node) hasGarbledVersion() bool {
 }
 
 // checkAnswer checks the result of a request for a key of the node's own replica. Among undecodable
-// entries, only the key's own record and register may make it fail. A read needs no space, and no
-// corrupt range other than those of the key.
+// entries, only the key's own record and register may make it fail. A read must also succeed on a
+// full disk, and while only the ranges of other keys are corrupt.
 func (p *process) checkAnswer(key []byte, hintFor uint64, writes bool, err error) {
 	n := p.n
 	if err == nil || hintFor != 0 {
@@ -191,10 +193,10 @@ func (p *process) checkAnswer(key []byte, hintFor uint64, writes bool, err error
 	}
 }
 
-// legible is a store without its undecodable entries.
-type legible struct{ core.Store }
+// decodableStore hides the undecodable entries of a store.
+type decodableStore struct{ core.Store }
 
-func (s legible) Get(key []byte) ([]byte, error) {
+func (s decodableStore) Get(key []byte) ([]byte, error) {
 	value, err := s.Store.Get(key)
 	if isGarbled(key, value) {
 		return nil, core.ErrNotFound
@@ -202,7 +204,7 @@ func (s legible) Get(key []byte) ([]byte, error) {
 	return value, err
 }
 
-func (s legible) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
+func (s decodableStore) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
 	return s.Store.Scan(lower, upper, func(key, value []byte) error {
 		if isGarbled(key, value) {
 			return nil

@@ -9,12 +9,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
-// The data of a value is a counter, or ends with the ID of its write. It is the ID, once or
-// repeated, and may be wrapped in a collection with one member. The data thus determines the type.
+// The data of a value is either a counter or the ID of its write. The ID may be repeated, and may
+// be the only member of a collection. Such data always ends with the ID, and determines the value's
+// type; see typeOf.
 
 const opBytes = len(distrib.OpID{})
 
-// hasTypedValues excludes the seeds that start at an earlier cluster version.
+// hasTypedValues reports whether a seed writes collections. It excludes the seeds that start at an
+// earlier cluster version, which refuses them.
 func hasTypedValues(seed uint64) bool { return seed%5 < 2 && !hasUpgrade(seed) }
 
 // randomValue returns data, or sometimes a collection whose member it is.
@@ -40,7 +42,7 @@ func typeOf(data []byte) distrib.Type {
 func opOf(data []byte) distrib.OpID { return distrib.OpID(data[len(data)-opBytes:]) }
 
 // checkTypes checks that the values in a record have kept their types. Large values are omitted
-// from a record on disk, so the responses check those.
+// from a record on disk, so checkValue checks their types in the responses.
 func (k *keyHistory) checkTypes(w *world, record core.Record) {
 	for _, v := range record {
 		if len(v.Value.Data) > 0 && v.Value.Type != typeOf(v.Value.Data) {

@@ -51,7 +51,7 @@ type world struct {
 	trial     *trial // the check of availability that is in progress, or nil
 	remedies  remedies
 	disaster  *disaster        // nil until the first nodes are destroyed
-	harmsDone int              // see harm.go
+	harmsDone int              // the number of harms so far; see harm.go
 	hosts     map[string]*node // by address
 	freeAddrs []string         // the addresses that nodes have given up
 
