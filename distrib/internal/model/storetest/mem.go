@@ -34,7 +34,7 @@ type Mem struct {
 	durable  map[string][]byte
 	unsynced []map[string][]byte // changes not yet in durable, oldest first; a nil value is a delete
 	undoSync map[string][]byte   // the change that reverts the last sync that wrote anything
-	syncs    int                 // the number of those syncs
+	syncs    int                 // the number of syncs that have written anything
 	hiding   []hidingWrite       // the writes during a Backfill; nil at other times
 }
 
@@ -225,8 +225,8 @@ func (m *Mem) Crash(keep int) *Mem {
 	return left
 }
 
-// DropLastSync is like Crash(0), but also loses the changes that the last sync made durable. It
-// keeps the entries of a backfill, even if that has made the sync.
+// DropLastSync is like Crash(0), but also loses the changes that the last sync made durable. The
+// entries of a backfill bypass the WAL, so they always survive.
 func (m *Mem) DropLastSync() *Mem {
 	left := m.Crash(0)
 	m.mu.Lock()

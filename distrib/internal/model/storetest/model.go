@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
+// padding makes a write too large for the space that a store has preallocated.
 var padding = make([]byte, 512<<10)
 
 // contents is one state of a store.
@@ -43,7 +44,8 @@ type history struct {
 }
 
 // randomHistories checks the contract of core.Store under crashes, dropped tails and a full disk.
-// It requires that some of them do harm, because the simulator relies on that.
+// It requires that some writes are really refused or lost, because the simulator relies on those
+// effects.
 func randomHistories(t *testing.T, open Open) {
 	h := &history{t: t, rng: rand.New(rand.NewPCG(1, 2)), opened: contents{}, seen: map[string]int{}}
 	h.store, h.faults = open(t)
@@ -84,12 +86,14 @@ func (h *history) scan() contents {
 	return c
 }
 
-// state returns the result of the first n entries and of all backfills. Of the failed entries, it
-// includes those from the index revived on, unless that is negative.
-func (h *history) state(n, revived int) contents {
+// state returns the contents after the first n entries and all successful backfills. If
+// firstRevived is not negative, the failed entries from that index on take effect too.
+func (h *history) state(n, firstRevived int) contents {
 	c := maps.Clone(h.opened)
 	for i, e := range h.log {
-		if (i < n || (e.backfill && !e.failed)) && (!e.failed || (0 <= revived && revived <= i)) {
+		survives := i < n || (e.backfill && !e.failed)
+		isRevived := 0 <= firstRevived && firstRevived <= i
+		if survives && (!e.failed || isRevived) {
 			e.apply(c)
 		}
 	}
@@ -132,7 +136,8 @@ func (h *history) write() {
 	h.finish(err, sync)
 }
 
-// backfill precedes the concurrent writes in the log, because they hide its entries.
+// backfill runs a backfill with concurrent writes. The backfill comes first in the log, because
+// those writes hide its entries.
 func (h *history) backfill() {
 	tag, existing, added := h.newTag(), h.scan(), contents{}
 	var ops []core.Op

@@ -32,7 +32,7 @@ type Faults struct {
 	// DropTail is like Crash, but also destroys the last sync that has written anything. The first
 	// write of that sync has the bytes of tag. reported is true if the store has noticed a loss.
 	DropTail func(tag []byte) (s core.Store, reported bool)
-	// SetFull takes all free space from the disk, or gives it back.
+	// SetFull fills the disk, or frees its space again.
 	SetFull func(full bool)
 }
 

@@ -27,7 +27,7 @@ const (
 	opDeleteTree   opKind = "DeleteTree"
 )
 
-// outcome is what a client knows about an operation that has ended.
+// outcome is the result of an operation, as its client has seen it.
 type outcome string
 
 const (
@@ -73,7 +73,7 @@ func (o *operation) hasValue() bool {
 	return o.outcome == succeeded && (o.kind == opGet || o.kind == opIncr)
 }
 
-// deletionChecker judges the values that the operations of a history have returned.
+// deletionChecker checks the values that the operations of a history have returned.
 type deletionChecker struct {
 	byKey     map[string][]*operation
 	deletions []*operation
@@ -82,7 +82,8 @@ type deletionChecker struct {
 
 // checkDeletions returns the first violation in a history, and the key that it concerns:
 //
-//   - A write that was acknowledged before a deletion began is gone after that has succeeded.
+//   - A write that was acknowledged before a deletion began is gone once the deletion has
+//     succeeded.
 //   - A write that began after an effect of a deletion was visible survives that deletion.
 //   - A write that has failed has no effect.
 func checkDeletions(history []*operation) (key string, _ error) {
@@ -158,8 +159,8 @@ func (c *deletionChecker) possibleDeletions(read, write *operation) []*operation
 }
 
 // isRewritten reports whether a write during the deletion d may have kept the old value of a key.
-// A flush orders the Redis commands with itself, and DeleteTree recognizes renewals. Otherwise the
-// documents say that such a write survives.
+// A flush pauses the Redis updates, and DeleteTree recognizes renewals. Otherwise the documents say
+// that such a write survives.
 func (c *deletionChecker) isRewritten(key string, d *operation) bool {
 	return slices.ContainsFunc(c.byKey[key], func(o *operation) bool {
 		keepsValue := (o.isUpdate() && d.kind != opFlush) || (o.kind == opKeepAlive && d.kind != opDeleteTree)
@@ -167,7 +168,8 @@ func (c *deletionChecker) isRewritten(key string, d *operation) bool {
 	})
 }
 
-// TestDeletionChecker pairs each history that the checker accepts with a violation just beside it.
+// TestDeletionChecker pairs each history that the checker accepts with a violation that differs
+// from it in one detail.
 func TestDeletionChecker(t *testing.T) {
 	// An operation is "kind key start end bit value", and a suffix of the kind marks its outcome.
 	kinds := map[string]opKind{

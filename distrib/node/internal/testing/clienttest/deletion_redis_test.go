@@ -30,7 +30,7 @@ type redisNode struct {
 	process atomic.Pointer[redisProcess]
 
 	// These faults concern only the announcements that this node receives, which have their own
-	// connections. A sender refuses them while it considers the node down.
+	// connections. A sender fails at once while it considers the node down.
 	announcementDelay    atomic.Int64 // a time.Duration
 	announcementsRefused atomic.Bool
 }

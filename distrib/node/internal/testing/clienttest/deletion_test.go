@@ -32,9 +32,9 @@ var (
 	histories    = flag.Int("histories", 0, "the number of histories of TestBulkDeletion (default by tier)")
 )
 
-// TestBulkDeletion runs FLUSHDB, the deletion by prefix of kvctl and DeleteTree beside random
-// writes, while links fail and announcements are late. checkDeletions judges each history. A seed
-// determines the scenario, but not the order of simultaneous events.
+// TestBulkDeletion runs FLUSHDB, the deletion by prefix of kvctl and DeleteTree concurrently with
+// random writes, while links fail and announcements of flushes are delayed. checkDeletions checks
+// each history. A seed determines the scenario, but not the order of simultaneous events.
 func TestBulkDeletion(t *testing.T) {
 	count := *histories
 	if count == 0 {
@@ -55,7 +55,7 @@ func TestBulkDeletion(t *testing.T) {
 	_ = g.Wait() // the goroutines return no errors
 }
 
-// faultPlan is the way in which a history is disturbed.
+// faultPlan selects the faults of a history.
 type faultPlan string
 
 const (
@@ -75,7 +75,7 @@ type deletionScenario struct {
 	level      string
 	keys       int
 	operations []opKind // of the writers
-	think      time.Duration
+	thinkTime  time.Duration
 	latency    time.Duration
 	faults     faultPlan
 }
@@ -109,7 +109,7 @@ func newDeletionRun(seed uint64) *deletionRun {
 		seed: seed, nodes: oneOf[uint64](rng, 3, 3, 5), keys: oneOf(rng, 6, 20, 80),
 		deleter: oneOf(rng, opFlush, opFlush, opDeletePrefix, opDeleteTree), deletions: oneOf(rng, 1, 1, 2),
 		namespace: oneOf(rng, "", orderedNamespace, promotedNamespace, lastWriteWinsNamespace), level: oneOf(rng, "linearizable", "quorum"),
-		think: oneOf(rng, 30*time.Millisecond, 300*time.Millisecond), latency: oneOf(rng, 0, 3*time.Millisecond, 30*time.Millisecond),
+		thinkTime: oneOf(rng, 30*time.Millisecond, 300*time.Millisecond), latency: oneOf(rng, 0, 3*time.Millisecond, 30*time.Millisecond),
 		faults: oneOf(rng, noFaults, deadNode, brokenLink, randomFaults, randomFaults, randomFaults),
 	}
 	if s.deleter == opDeleteTree {
@@ -199,12 +199,13 @@ func (r *deletionRun) connect(node uint64, level string) *redisClient {
 	return c
 }
 
-// runWriter leaves a quarter of the keys unwritten. Their absence can only be due to a deletion.
+// runWriter runs random operations until the deletions have ended. It never writes to a quarter of
+// the keys, so their absence shows when a deletion has taken effect.
 func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
 	c := r.connect(node, r.level)
 	defer c.close()
-	for think := r.think; !r.ended.Load(); think += time.Millisecond { // bounds the cost of a slow deletion
-		time.Sleep(upTo(rng, think))
+	for thinkTime := r.thinkTime; !r.ended.Load(); thinkTime += time.Millisecond { // bounds the cost of a slow deletion
+		time.Sleep(upTo(rng, thinkTime))
 		kind, key := oneOf(rng, r.operations...), rng.IntN(r.keys)
 		if key%4 == 0 {
 			kind = opGet
@@ -242,7 +243,7 @@ func outcomeOf(err error) outcome {
 	return succeeded
 }
 
-// begin adds an operation to the history. It is a read if the key has no bit left for a write.
+// begin adds an operation to the history. A write becomes a read if all bits of its key are used.
 func (r *deletionRun) begin(kind opKind, key string, node uint64) *operation {
 	time.Sleep(time.Microsecond) // separates the operation from the end of the previous one
 	r.mu.Lock()
@@ -266,7 +267,7 @@ func (r *deletionRun) finish(o *operation, result outcome, err error) {
 	}
 }
 
-// runDeleter runs one deletion. Only faults that come and go may make it fail.
+// runDeleter runs one deletion. It may fail only under randomFaults.
 func (r *deletionRun) runDeleter(rng *rand.Rand) {
 	c := r.connect(1+rng.Uint64N(r.nodes-1), r.level)
 	defer c.close()
@@ -300,7 +301,8 @@ func (r *deletionRun) deletePrefix() error {
 	return list.Delete(r.t.Context(), bulkdelete.Options{Level: level, LastWriteWins: r.namespace == lastWriteWinsNamespace})
 }
 
-// readAllKeys reads every sibling on every replica. It first finishes the writes that are in doubt.
+// readAllKeys reads every sibling on every replica. A linearizable read of each key first resolves
+// the writes that are in doubt.
 func (r *deletionRun) readAllKeys() {
 	time.Sleep(5 * time.Second)
 	var reading sync.WaitGroup
