@@ -106,7 +106,7 @@ func (db *DB) runBackfill(ctx context.Context, fill func(*Batch) error) error {
 		return err
 	}
 	if err := b.store(ctx, slices.Clone(runs)); err != nil {
-		db.installMu.Lock() // waits for a drop that has caused the error
+		db.installMu.Lock() // if DropFamily has caused the error, wait until it has marked the family
 		defer db.installMu.Unlock()
 		return cmp.Or(checkUsable(runs), classify(err))
 	}

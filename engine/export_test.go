@@ -94,8 +94,8 @@ func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.M
 // LimitReaders leaves memory for about as many table readers as o.MaxOpenFiles, if that is set.
 func (o *Options) LimitReaders() { o.tuning.readerBytes = int64(o.MaxOpenFiles) * 3000 }
 
-// FlushAfter limits the number of memtables per flush.
-func (o *Options) FlushAfter(memtables int64) { o.tuning.maxPerFlush = memtables }
+// LimitMemtablesPerFlush makes flushes smaller and more frequent.
+func (o *Options) LimitMemtablesPerFlush(memtables int64) { o.tuning.maxPerFlush = memtables }
 
 // CacheSpansOf makes scans cache the runs of at least that many dead keys.
 func (o *Options) CacheSpansOf(keys int) { o.tuning.minSpanKeys = keys }
@@ -124,7 +124,7 @@ func (db *DB) Purge() error { return db.defaultFamily.Purge() }
 func (f *Family) Purge() error {
 	defer f.db.scheduler.schedule()
 	err := f.purge(f.ctx, nil, nil, 0)
-	f.db.installMu.Lock() // waits for a drop that has caused the error
+	f.db.installMu.Lock() // if DropFamily has caused the error, wait until it has marked the family
 	defer f.db.installMu.Unlock()
 	return cmp.Or(f.usable(), err)
 }

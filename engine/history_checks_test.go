@@ -147,7 +147,8 @@ func TestHistoryExcuses(t *testing.T) {
 	}
 }
 
-// Only the drop of its family may fail a concurrent write, and only an open range a backfill.
+// A concurrent write may fail only if its family is dropped. A backfill may also conflict with a
+// range deletion that has an open end.
 func TestHistoryRefusalsOfConcurrentWrites(t *testing.T) {
 	f, other := &modelFamily{}, &modelFamily{}
 	ingest := &concurrentWrite{writes: []modelWrite{{family: f}}}

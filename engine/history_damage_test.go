@@ -112,7 +112,7 @@ func (g *generator) damageOpen() {
 	}
 	s, ctx := g.subject, context.Background()
 	g.closeHandles()
-	g.persist(func() {
+	g.retryWithoutFaults(func() {
 		if g.oneIn(2) {
 			g.call("Flush", s.db.Flush)
 		}
@@ -152,14 +152,14 @@ func (g *generator) damageOpen() {
 	g.changeFaults()
 	err := g.overlap("Verify and RepairFiles", blind, g.step, repair)
 	g.heal()
-	g.damaged, g.scope = false, blind // the model lacks the losses so far
+	g.damaged, g.scope = false, blind // the model does not have the losses yet, so it cannot predict reads
 	for !g.succeeded("RepairFiles", err) {
 		err = repair()
 	}
-	g.persist(func() { g.call("Verify", func() error { return s.db.Verify(ctx) }) })
+	g.retryWithoutFaults(func() { g.call("Verify", func() error { return s.db.Verify(ctx) }) })
 	g.settle()
 	var got dbContents
-	g.persist(func() {
+	g.retryWithoutFaults(func() {
 		g.call("a scan after the repair", func() (err error) {
 			got, err = scanFamilies(s.db, nil, false)
 			return err
@@ -201,8 +201,8 @@ func (g *generator) acceptLosses(got dbContents, lost []engine.LostRange) {
 	g.resetModel(g.match("the repaired database, outside the reported ranges", got, m))
 }
 
-// withLosses returns m with the entries of got in the lost ranges. Unless operands have changed it,
-// such an entry must stem from one of the writes.
+// withLosses returns m with the entries of got in the lost ranges. Each such entry must equal an
+// earlier put, unless its key has had a merge.
 func (m moment) withLosses(got dbContents, lost []engine.LostRange, writes []modelWrite) (moment, error) {
 	m = m.with(nil)
 	for i, f := range m.families[:min(len(got), len(m.families))] {
@@ -228,10 +228,10 @@ func (m moment) withLosses(got dbContents, lost []engine.LostRange, writes []mod
 }
 
 // checkAgreement requires gets, scans, a copy and a reopen to agree after a repair, also within the
-// reported ranges. It then overwrites the merged values there, because no read tells the model when
-// their base expires.
+// reported ranges. It then overwrites the merged values there, because no read reveals when their
+// base values expire.
 func (g *generator) checkAgreement(lost []engine.LostRange) {
-	g.persist(func() {
+	g.retryWithoutFaults(func() {
 		for _, f := range g.families {
 			g.multiGetIn(g.currentView(), f, f.keys)
 			g.scanIn(g.currentView(), modelRange{family: f}, true)
@@ -239,7 +239,7 @@ func (g *generator) checkAgreement(lost []engine.LostRange) {
 	})
 	if g.oneIn(2) {
 		c := g.newCopy()
-		g.persist(func() { g.call(c.name, c.create) })
+		g.retryWithoutFaults(func() { g.call(c.name, c.create) })
 		g.checkCopy(c, g.timeline[g.current])
 	}
 	if g.oneIn(2) {
@@ -253,13 +253,13 @@ func (g *generator) checkAgreement(lost []engine.LostRange) {
 			}
 		}
 	}
-	g.persist(func() { g.apply(puts) })
+	g.retryWithoutFaults(func() { g.apply(puts) })
 	g.settle()
 	g.changeFaults()
 }
 
 // damageClosed damages files of the closed or killed database, and repairs them. It leaves the WAL
-// of a killed process alone, because nothing records where that ends.
+// of a killed process alone, because no file records where that WAL ends.
 func (g *generator) damageClosed() {
 	if !g.damages {
 		return
@@ -284,7 +284,7 @@ func (g *generator) damageClosed() {
 	for range pick(g.rng, 1, 1, 2, 3) {
 		kind := pick(g.rng, types...)
 		// Without a close record, a reader takes damaged last edits for a torn tail. If they had
-		// dropped a family, it may ask for the comparator of that.
+		// dropped a family, the reader may ask for that family's comparator.
 		readable = readable && (kind != filename.Manifest || (clean && !g.hasDropped && !slices.Contains(types, filename.CloseRecord)))
 		if names := g.filesOf(kind); len(names) > 0 && g.oneIn(8) {
 			name := pick(g.rng, names...)

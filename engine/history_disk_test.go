@@ -126,7 +126,7 @@ func (d *faultyDisk) withFaults(process string, plan *faultPlan) vfs.FS {
 	return failing
 }
 
-// pause is a call that waits while the writer takes more steps.
+// pause is a file operation that is blocked while the writer takes more steps.
 type pause struct {
 	steps int
 	old   bool // it began before the call of the second client, which has no reason to wait for it
@@ -137,9 +137,9 @@ type pause struct {
 // so the pause also ends if nothing makes progress.
 func (d *faultyDisk) pause() {
 	p := &pause{over: make(chan struct{})}
-	var patience int
+	var maxIdleTicks int
 	d.update(func() {
-		p.steps, patience = 1+d.rng.IntN(pick(d.rng, 2, 6, 16)), 1+d.rng.IntN(3)
+		p.steps, maxIdleTicks = 1+d.rng.IntN(pick(d.rng, 2, 6, 16)), 1+d.rng.IntN(3)
 		d.paused = append(d.paused, p)
 	})
 	defer d.update(func() {
@@ -151,7 +151,7 @@ func (d *faultyDisk) pause() {
 	case d.newPause <- struct{}{}:
 	default:
 	}
-	for ticks, idle := 0, 0; idle < patience && ticks < 50; ticks++ { // a retry loop makes progress forever
+	for ticks, idle := 0, 0; idle < maxIdleTicks && ticks < 50; ticks++ { // a retry loop makes progress forever
 		before := d.progress.Load()
 		select {
 		case <-p.over:
@@ -199,8 +199,8 @@ func (d *faultyDisk) stepDone() {
 	})
 }
 
-// crashSoon calls crash before a random one of the next file operations. It returns a function that
-// reports whether that has happened, and that makes it happen at once if now is true.
+// crashSoon calls crash before a random one of the next file operations. The returned function
+// reports whether the crash has happened. If now is true, it first triggers the crash.
 func (g *generator) crashSoon(crash func()) (crashed func(now bool) bool) {
 	d, operations := g.subject.disk, g.rng.IntN(pick(g.rng, 5, 30, 150))
 	d.update(func() { d.crash, d.untilCrash = crash, operations })
@@ -234,7 +234,7 @@ func (g *generator) changeFaults() {
 		return
 	}
 	free := g.rng.Int64N(pick[int64](g.rng, 200<<10, 1<<20, 3<<20))
-	if g.oneIn(3) { // the engine then holds no reserve, and the next limit takes it by surprise
+	if g.oneIn(3) { // the engine then holds no reserve when the next limit is set
 		g.log.printf("the disk has no limit")
 		d.mem.SetCapacity(-1)
 		return
@@ -258,8 +258,8 @@ func (g *generator) heal() {
 	}
 }
 
-// persist ends all faults, and repeats an operation until it completes.
-func (g *generator) persist(operation func()) {
+// retryWithoutFaults ends all faults, and repeats an operation until it completes.
+func (g *generator) retryWithoutFaults(operation func()) {
 	g.heal()
 	for !g.try(operation) {
 		time.Sleep(time.Millisecond)
@@ -268,7 +268,7 @@ func (g *generator) persist(operation func()) {
 
 // settle ends all faults, and requires writes to resume. No write is then unsynced or in doubt.
 func (g *generator) settle() {
-	g.persist(func() {
+	g.retryWithoutFaults(func() {
 		if g.current < len(g.timeline)-1 {
 			g.put()
 		}

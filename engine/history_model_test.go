@@ -152,7 +152,7 @@ func (s modelState) apply(w modelWrite, uncommitted bool) {
 	}
 }
 
-// moment is the database after one change of a history.
+// moment is the model's state after one change of a history.
 type moment struct {
 	families []*modelFamily // in the order of their creation
 	state    modelState

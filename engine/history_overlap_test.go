@@ -48,8 +48,8 @@ func (g *generator) overlap(name string, scope scope, step func(), call func() e
 		g.log.printf("client 2: = %v", err)
 		done <- err
 	}()
-	for steps, unasked := 0, pick(g.rng, 0, 0, 2); ; {
-		if steps < 30 && len(done) == 0 && (steps < unasked || d.awaitsSteps()) {
+	for steps, minSteps := 0, pick(g.rng, 0, 0, 2); ; {
+		if steps < 30 && len(done) == 0 && (steps < minSteps || d.awaitsSteps()) {
 			step()
 			steps++
 			continue
@@ -73,9 +73,9 @@ func (g *generator) readerOptions() *engine.Options {
 	return opts
 }
 
-// readBeside opens the database read-only while the writer continues. The reader must see one of
-// the moments during its open.
-func (g *generator) readBeside() {
+// readConcurrently opens the database read-only while the writer continues. The reader must see one
+// of the moments during its open.
+func (g *generator) readConcurrently() {
 	if g.oneIn(2) {
 		g.pauseBackgroundWork()
 	}
@@ -152,8 +152,8 @@ func (g *generator) newCopy() dbCopy {
 	return c
 }
 
-// copyBeside copies the database while the writer continues.
-func (g *generator) copyBeside() {
+// copyConcurrently copies the database while the writer continues.
+func (g *generator) copyConcurrently() {
 	if g.oneIn(3) {
 		g.pauseBackgroundWork()
 	}
@@ -188,8 +188,8 @@ func (g *generator) checkCopy(c dbCopy, moments ...moment) {
 	g.match("the result of "+c.name, got, moments...)
 }
 
-// maintainBeside runs maintenance or a check while the writer continues.
-func (g *generator) maintainBeside() {
+// maintainConcurrently runs maintenance or a check while the writer continues.
+func (g *generator) maintainConcurrently() {
 	family := g.family()
 	name, _, call := g.newMaintenance(family)
 	if g.oneIn(4) {
@@ -330,9 +330,9 @@ func (g *generator) observe(w *concurrentWrite) {
 	w.mayApply(now)
 }
 
-// writeBeside lets the second client write while the writer continues. The write must take effect
-// at one point between the writer's steps, or not at all if it fails.
-func (g *generator) writeBeside() {
+// writeConcurrently lets the second client write while the writer continues. The write must take
+// effect at one point between the writer's steps, or not at all if it fails.
+func (g *generator) writeConcurrently() {
 	g.closeHandles()
 	w, first, start := g.newConcurrentWrite(), len(g.attempted), time.Now()
 	w.needed, w.unapplied = familiesOf(w.effect), true
@@ -364,7 +364,7 @@ func (g *generator) writeBeside() {
 		g.failf("%s returned %v, but the snapshots show the opposite", w.name, err)
 	}
 	if inDoubt {
-		g.persist(g.put)
+		g.retryWithoutFaults(g.put)
 	}
 	g.settle()
 	g.changeFaults()

@@ -46,7 +46,7 @@ func (g *generator) closeAndReopen() {
 func (g *generator) switchToCopy() {
 	g.settle()
 	s, c := g.subject, g.newCopy()
-	g.persist(func() { g.call(c.name, c.create) })
+	g.retryWithoutFaults(func() { g.call(c.name, c.create) })
 	g.close()
 	dir, err := c.restore(s.newOptions(g.families, true))
 	g.must("restore the result of "+c.name, err)
@@ -103,7 +103,7 @@ func (g *generator) momentsAfterCrash(from, last int) (moments []moment) {
 	return moments
 }
 
-// reopen requires the stopped database to hold one of the moments, and continues from that.
+// reopen requires the stopped database to hold one of the moments, and continues from that moment.
 func (g *generator) reopen(afterPowerCut bool, moments ...moment) {
 	g.heal()
 	if g.oneIn(2) {

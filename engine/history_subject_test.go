@@ -92,7 +92,7 @@ func (s *subject) newOptions(families []*modelFamily, useStored bool) *engine.Op
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
 	o.PartitionAbove(pick[int64](s.rng, 1, 300, 1<<20, 1<<20, 1<<20))
 	o.CacheSpansOf(pick(s.rng, 2, 2, 8))
-	o.FlushAfter(pick[int64](s.rng, 1, 4))
+	o.LimitMemtablesPerFlush(pick[int64](s.rng, 1, 4))
 	if s.config.adjust != nil {
 		s.config.adjust(o)
 	}
@@ -318,7 +318,8 @@ func (s *subject) closeHandles() (err error) {
 	return err
 }
 
-// scanEntries returns every entry in ascending order, whichever way it scans. It closes it.
+// scanEntries returns every entry in ascending order, whichever way it scans. It closes the
+// iterator.
 func scanEntries(it *engine.Iterator, backward bool) (entries []modelEntry, _ error) {
 	step := it.Next
 	if backward {

@@ -20,7 +20,8 @@ import (
 //
 // To add an operation, write a method of generator and list it in operations. The method chooses
 // its arguments, passes its writes to record, and then calls add with the expected result and the
-// call. The operation then also runs beside a second client, under faults and before crashes.
+// call. The operation then also runs concurrently with a second client, under faults and before
+// crashes.
 
 // operation is a kind of step.
 type operation struct {
@@ -29,7 +30,7 @@ type operation struct {
 	run    func()
 }
 
-// scope tells which other calls an operation may overlap.
+// scope determines which other calls an operation may overlap.
 type scope int
 
 const (
@@ -46,7 +47,7 @@ func (g *generator) operations() []operation {
 		{6, reading, g.compareAndSwap}, {15, reading, g.get}, {3, reading, g.multiGet}, {3, reading, g.scan}, {1, reading, g.loop},
 		{3, reading, g.snapshot}, {4, reading, g.newIterator}, {20, reading, g.move}, {8, reading, g.transact}, {1, reading, g.update},
 		{1, exclusive, g.failMerge}, {3, exclusive, g.advanceClock},
-		{6, exclusive, g.readBeside}, {2, exclusive, g.copyBeside}, {2, exclusive, g.writeBeside}, {1, exclusive, g.maintainBeside},
+		{6, exclusive, g.readConcurrently}, {2, exclusive, g.copyConcurrently}, {2, exclusive, g.writeConcurrently}, {1, exclusive, g.maintainConcurrently},
 		{2, exclusive, g.restart}, {3, exclusive, g.damageOpen}, {1, exclusive, g.damageClosed},
 	}
 }
@@ -107,9 +108,9 @@ type generator struct {
 	familyRun int   // the mean number of consecutive uses of one family
 	ownBytes  bool  // some values are parts of the database's files
 	pauses    bool  // file operations pause even without a second client
-	ioErrors  bool
-	smallDisk bool
-	damages   bool
+	ioErrors  bool  // file operations fail at random
+	smallDisk bool  // the disk can be full
+	damages   bool  // files are damaged and repaired
 
 	definitions []*modelFamily // the latest for each of familyNames
 	families    []*modelFamily // in the order of their creation
@@ -187,7 +188,8 @@ func (g *generator) run() {
 	g.close()
 }
 
-// step runs one random operation. Beside another call it favors writes and maintenance.
+// step runs one random operation. During a call of the second client, it favors writes and
+// maintenance.
 func (g *generator) step() {
 	scope := g.scope
 	if scope == reading && !g.oneIn(4) {
@@ -211,8 +213,8 @@ func (g *generator) try(operation func()) (completed bool) {
 	return true
 }
 
-// add makes a call, and compares its result with want. If a fault excuses the result, add takes
-// back the operation's changes to the model, closes all handles and abandons the operation.
+// add makes a call, and compares its result with want. If a fault excuses the result, add reverts
+// the operation's changes to the model, closes all handles and abandons the operation.
 func (g *generator) add(want string, call func(*subject) string, format string, args ...any) {
 	name, start := fmt.Sprintf(format, args...), time.Now()
 	g.log.printf("%s", name)
@@ -255,7 +257,7 @@ func (g *generator) extendTimeline(failed bool) {
 		g.durable = g.current
 	}
 	for _, m := range doubts {
-		if len(writes) == 0 { // only a write ends the doubt
+		if len(writes) == 0 { // a failed write stays in doubt until a later write succeeds
 			m.families = slices.Clone(g.families)
 			g.timeline = append(g.timeline, m)
 		}
@@ -305,7 +307,7 @@ func (g *generator) Errorf(format string, args ...any) { g.failf(format, args...
 // FailNow implements require.TestingT.
 func (g *generator) FailNow() { g.failf("an assertion has failed") }
 
-// match ends the history unless got is one of the moments, and returns that.
+// match returns the moment whose contents equal got. It ends the history if there is none.
 func (g *generator) match(source string, got dbContents, moments ...moment) moment {
 	m, err := findMoment(got, moments, g.now)
 	g.must(source, err)

@@ -480,8 +480,8 @@ func (db *DB) manifestChanged() bool {
 	return db.readOnly && db.superseded() != nil
 }
 
-// superseded returns errSuperseded if a writer may have removed files that this DB refers to, or
-// the I/O error that kept it from finding out.
+// superseded returns errSuperseded if a writer may have removed files that this DB refers to, and
+// nil if not. If an I/O error prevents the check, it returns that error.
 func (db *DB) superseded() error {
 	if db.closed.Load() {
 		return errSuperseded

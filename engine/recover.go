@@ -38,7 +38,7 @@ type walReplayer struct {
 	besideWriter bool                // another DB may be writing this engine's WAL
 	minLog       uint64              // lowest segment number that is still needed
 	torn         error               // the torn tail of an earlier segment, or nil
-	newWAL       bool                // a WAL that the manifest does not know has begun
+	newWAL       bool                // the replay has reached a WAL that is newer than the manifest
 	gap          bool                // the current WAL starts later than the manifest and earlier WALs end
 	logSeq       uint64              // last sequence number that the WAL so far accounts for
 	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
@@ -127,8 +127,8 @@ func (r *walReplayer) run(names []string) error {
 }
 
 // checkWALWasNotReplaced returns an error if a writer may have replaced the WAL since the manifest
-// was read. The remains of the old one may then lack writes, or have failed ones. The last segment
-// can belong to the new WAL even if it has no header yet.
+// was read. The remaining segments of the old WAL may then lack acknowledged writes, or contain
+// failed writes. The last segment can belong to the new WAL even if it has no header yet.
 func (r *walReplayer) checkWALWasNotReplaced(last uint64) error {
 	db := r.db
 	if _, hasHeader := r.lastSeqByLog[last]; (hasHeader && !r.newWAL) || !db.manifestChanged() {

@@ -193,7 +193,7 @@ func (r *repairer) check() ([]error, error) {
 	opts.FS = r.db.fs
 	report, err := CheckWith(r.ctx, r.db.dir, &opts, nil)
 	if r.mirrorIsAhead() && (errors.Is(err, ErrUnsupported) || errors.Is(err, ErrInvalidArgument)) {
-		return []error{err}, nil // the options suit the mirror, but the manifest may have lost the drop of a family
+		return []error{err}, nil // the damaged manifest may list a family that the mirror shows as dropped
 	}
 	if err != nil {
 		return nil, err

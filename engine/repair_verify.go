@@ -195,6 +195,8 @@ func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) er
 	var inBounds func(ikey.Key) bool
 	if t.Size > 0 { // otherwise no manifest describes the table
 		inBounds = func(k ikey.Key) bool {
+			// A value can contain the blocks of an older table, whose sequence numbers are lower.
+			// The keys of an ingested table are stored with sequence number 0.
 			ingested := k.Seq() == 0 && t.SmallestSeq == t.LargestSeq
 			return (ingested || (t.SmallestSeq <= k.Seq() && k.Seq() <= t.LargestSeq)) && t.Contains(k.User)
 		}

@@ -45,7 +45,7 @@ type tableCache struct {
 	limit    int64 // of the pool's readerMemory
 	pinLimit int64
 	readOnly bool
-	// superseded is DB.superseded.
+	// superseded returns an error if a missing file may not be corruption; see DB.superseded.
 	superseded func() error
 
 	pool *poolMember // is charged for each open reader

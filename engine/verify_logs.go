@@ -56,7 +56,7 @@ func (v *verifier) verifyManifest() {
 }
 
 // verifyWAL checks the unflushed segments up to the last sync. That includes the padding after the
-// last write, because recovery must pass it to reach later writes.
+// last write, because recovery must read past it to reach later writes.
 func (v *verifier) verifyWAL() {
 	db := v.db
 	log := db.currentWAL()
@@ -92,7 +92,7 @@ func (v *verifier) verifyWAL() {
 }
 
 // scanWAL reads a segment up to the offset end, but at least its header. It returns the last
-// sequence number, and the error that stopped it earlier.
+// sequence number, and an error if it has stopped before end.
 func (v *verifier) scanWAL(num uint64, end int64) (seq uint64, err error) {
 	// The writer truncates a segment's unused space when it is idle and when the segment is full.
 	for range 3 {

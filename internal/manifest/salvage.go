@@ -22,8 +22,8 @@ type Salvaged struct {
 	State State
 	// Damage is the reason why reading stopped before the end of the file, or nil.
 	Damage error
-	// UnknownOrder is an error if a family's comparator is unknown. The caller may then compare the
-	// state with others, in which the family may have been dropped, but must not use it.
+	// UnknownOrder is an error if a family's comparator is unknown. The caller must not use such a
+	// state. It may still compare it with later states, in which the family may have been dropped.
 	UnknownOrder error
 	// FirstFileNum was the lowest unused file number when the manifest was started. It is the same
 	// for a manifest and its mirror.
