@@ -40,7 +40,8 @@ type List struct {
 // listedKey is a key with the context of the versions to delete.
 type listedKey struct{ Key, Context []byte }
 
-// Scan lists the versions that a scan finds. The caller must close the list.
+// Scan lists the versions that a scan finds. It always sets o.Repair, so that it misses no key that
+// only a minority has deleted. The caller must close the list.
 func Scan(ctx context.Context, c *client.Client, o client.ScanOptions) (*List, error) {
 	file, err := os.CreateTemp("", "cambium-delete-")
 	if err != nil {
@@ -74,7 +75,7 @@ type Options struct {
 	OnDelete func(*client.Put)
 }
 
-// Delete deletes the listed versions. After an error, some keys may be gone.
+// Delete deletes the listed versions. After an error, it may have deleted only some of them.
 func (l *List) Delete(ctx context.Context, o Options) error {
 	_, err := l.file.Seek(0, io.SeekStart)
 	if err != nil {

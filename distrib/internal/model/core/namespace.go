@@ -222,7 +222,8 @@ func (t *Topology) NewNamespace(settings distrib.Namespace) (n Namespace, exists
 	return n, false, nil
 }
 
-// WithNamespace returns a copy of t, in a new epoch, that also has n, a result of NewNamespace.
+// WithNamespace returns a copy of t, in a new epoch, with the namespace n added. n must come from
+// NewNamespace.
 func (t *Topology) WithNamespace(n Namespace) *Topology {
 	next := *t
 	next.Epoch++

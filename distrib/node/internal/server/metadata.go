@@ -61,7 +61,7 @@ func (m checkedMetadata) Load(ctx context.Context) (*core.Topology, int64, error
 
 // adoptingMetadata makes the node adopt each topology that the rebalancer reads or writes. The
 // rebalancer refuses peers that lack its epoch, and they fetch the topology from the node's view.
-// The watch would not update that view if the store failed first.
+// The watch alone would not update that view if the store failed just after a read or write.
 type adoptingMetadata struct {
 	checkedMetadata
 	adopt func(t *core.Topology, revision int64)

@@ -33,8 +33,9 @@ import (
 // fact depends on the announcements, so a flush does not need all nodes. A node that can update a
 // key reaches a majority of its replicas, and one of those relays the announcements if necessary.
 //
-// A node that returns from a restart or a partition can still update an old value before it hears
-// of the flush. Step 6 cannot tell the result from a later write, so step 7 then reports UNKNOWN.
+// A node that returns from a restart or a partition can still update an old value before it
+// receives an announcement. Step 6 cannot distinguish the result from a later write, so the flush
+// then replies UNKNOWN.
 
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
 	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"

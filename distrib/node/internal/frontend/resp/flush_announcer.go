@@ -23,16 +23,17 @@ type Announcement struct {
 	Ended      bool
 	// RelayTo lists the nodes to which the receiver must pass the announcement on.
 	RelayTo []uint64
-	// Silent lists the nodes that have not answered at all. The receiver answers for them.
+	// Silent lists the nodes that have answered neither directly nor through a relay. The receiver
+	// estimates their part of Answer.Unaware from the last requests that they have sent it.
 	Silent []uint64
 }
 
 // Answer is the reply to an Announcement, from one node or merged from several.
 type Answer struct {
-	Nodes []uint64          // that have applied the announcement
+	Nodes []uint64          // the nodes that have applied the announcement
 	Clock distrib.Timestamp // the latest of their hybrid clocks
-	// Unaware is at least the timestamp of every update that those nodes, or the silent ones, have
-	// made without knowing of the flush.
+	// Unaware is an upper bound on the timestamps of the updates that those nodes, or the silent
+	// ones, have made before they received an announcement of the flush.
 	Unaware distrib.Timestamp
 }
 
@@ -94,7 +95,8 @@ func (a Announcer) announce(ctx context.Context, q Announcement) (_ Answer, sile
 }
 
 // end announces that a flush has ended. It returns an upper bound on the timestamps of the updates
-// that have not known of the flush, or false if there is none.
+// that have missed its announcements. isKnown is false if too few nodes have answered to establish
+// a bound.
 func (a Announcer) end(q Announcement) (unaware distrib.Timestamp, isKnown bool) {
 	q.Ended = true
 	answer, silent := a.announce(context.Background(), q)

@@ -30,8 +30,8 @@ type FlushTable struct {
 
 // latestUpdate bounds the timestamps that the updates of a node have written.
 type latestUpdate struct {
-	timestamp distrib.Timestamp // the highest that is known
-	inDoubtAt time.Time         // when an update may last have written another; may be zero
+	timestamp distrib.Timestamp // the highest of the successful updates
+	inDoubtAt time.Time         // when an update last ended with an unknown timestamp, or zero
 }
 
 // RecordStart must be called when a node starts, because the table does not know the updates of
@@ -52,7 +52,7 @@ type announcedFlush struct {
 	namespaces []string
 	earlier    []chan struct{} // the batches that do not know of the flush
 	lease      *time.Timer
-	unaware    *latestUpdate // the table's latest, once the earlier batches have ended
+	unaware    *latestUpdate // a copy of FlushTable.latest from when the earlier batches had ended
 
 	resumeOnce sync.Once
 	resumed    chan struct{}
@@ -67,7 +67,7 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 }
 
 // apply records an announcement. It waits for the updates that began before the first announcement
-// of that flush, and returns their bound.
+// of that flush, and returns the bound on their timestamps.
 func (t *FlushTable) apply(ctx context.Context, q Announcement) (unaware latestUpdate, _ error) {
 	f := t.renew(q)
 	if q.Ended {

@@ -137,8 +137,8 @@ func (c *call) setID(op *register.Operation, id []byte, since uint64) (err error
 	return cmp.Or(err, checkSince(op.Since, now))
 }
 
-// handleLinearizableWrite answers a write that has left the given number of values. r may already
-// show later writes.
+// handleLinearizableWrite answers a write. live is the number of values that the write has left,
+// which cannot be counted in r because r may already show later writes.
 func (c *call) handleLinearizableWrite(r *linear.Result, live uint32) {
 	if r.Verdict == register.Mismatch {
 		c.failWith(c.mismatch(r))

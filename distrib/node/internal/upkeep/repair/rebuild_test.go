@@ -65,7 +65,7 @@ func (f *flakyTransport) RangeHashes(ctx context.Context, to uint64, r *core.Ran
 
 // While an owner is down, all ranges stay dirty. The rebuild must still end if no attempt succeeds
 // for all of them.
-func TestRebuildKeepsProgressBesideDeadNode(t *testing.T) {
+func TestRebuildKeepsProgressWhileOwnerIsDown(t *testing.T) {
 	c, mode := newCluster(t, 3, 3), recovery.RebuildFromLive
 	s := c.start(1)
 	s.opts.Transport = &flakyTransport{Transport: c}
