@@ -267,6 +267,10 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 			f.cancel()
 		}
 	}
+	// Repair recreates a family that has a section, unless the manifest has used its ID.
+	if err != nil && db.set.SkipFamilyIDs(added[len(added)-1].meta.ID) != nil {
+		return errors.Join(err, db.rollBackEdit())
+	}
 	return err
 }
 

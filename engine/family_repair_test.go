@@ -416,3 +416,24 @@ func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 		}
 	}
 }
+
+// A failed CreateFamily may leave its section in the OPTIONS file.
+func TestRepairIgnoresFailedCreateFamily(t *testing.T) {
+	mem := vfs.NewMem()
+	fs := vfs.NewFault(mem)
+	db := open(t, "db", small(fs))
+	defer db.Close()
+	require.NoError(t, second(db.CreateFamily("kept", nil)))
+	fs.Add(vfs.Rule{Ops: vfs.OpSync, Path: "OPTIONS-*", Err: vfs.ErrInjected})
+	require.ErrorIs(t, second(db.CreateFamily("failed", &engine.FamilyOptions{Comparator: caseInsensitive})), vfs.ErrInjected)
+	put(t, db, "a=1")
+	killed := mem.CrashKeepAll()
+	require.NoError(t, killed.Remove(filesLike(t, killed, "db", "MANIFEST-*")[0]))
+
+	report, err := engine.Repair("db", small(killed))
+	require.NoError(t, err)
+	require.Empty(t, report.Ranges)
+	repaired := open(t, "db", small(killed))
+	defer repaired.Close()
+	require.Equal(t, []string{engine.DefaultFamily, "kept"}, repaired.Families())
+}

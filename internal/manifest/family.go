@@ -180,6 +180,13 @@ func (s *Set) AddFamily(name string, order *ikey.Order) (Family, error) {
 	})
 }
 
+// SkipFamilyIDs durably marks the column family IDs up to last as used. It must not run
+// concurrently with AddFamily, and fails like Apply.
+func (s *Set) SkipFamilyIDs(last uint32) error {
+	s.maxCF.Store(max(last, s.MaxColumnFamily()))
+	return s.Apply(&Edit{MaxColumnFamily: ptr(s.MaxColumnFamily())})
+}
+
 // DropFamily durably removes a column family other than the default one. Its files become obsolete
 // once no version refers to them. It fails like Apply.
 func (s *Set) DropFamily(family uint32) error {
