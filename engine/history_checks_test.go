@@ -163,6 +163,31 @@ func TestHistoryRefusalsOfConcurrentWrites(t *testing.T) {
 	require.False(t, ingest.mayRefuse(engine.ErrConflict, kept, openRange))
 }
 
+// Only the drop of its own family may fail concurrent maintenance.
+func TestHistoryRefusalsOfMaintenance(t *testing.T) {
+	kept, dropped := &modelFamily{}, &modelFamily{}
+	now := moment{families: []*modelFamily{kept}}
+	require.True(t, maintenance{family: dropped}.mayRefuse(engine.ErrNoFamily, now))
+	require.False(t, maintenance{family: dropped}.mayRefuse(engine.ErrClosed, now))
+	require.False(t, maintenance{family: kept}.mayRefuse(engine.ErrNoFamily, now))
+	require.False(t, maintenance{}.mayRefuse(engine.ErrNoFamily, now))
+}
+
+// Only a damaged manifest may mislead a reader before the repair, and never silently.
+func TestHistoryExcusesOfDamagedManifests(t *testing.T) {
+	damaged, tails := damagedFiles{manifest: true}, []engine.DroppedTail{{File: "MANIFEST-000001"}}
+	require.True(t, damaged.mayMissEdits(tails))
+	require.False(t, damaged.mayMissEdits([]engine.DroppedTail{{File: "000003.log"}}))
+	require.False(t, damagedFiles{manifest: true, closed: true}.mayMissEdits(tails))
+	require.False(t, damagedFiles{}.mayMissEdits(tails))
+
+	unknown := errors.New("unknown comparator")
+	require.True(t, damaged.mayAskForComparator(unknown, true))
+	require.False(t, damaged.mayAskForComparator(unknown, false))
+	require.False(t, damaged.mayAskForComparator(engine.ErrUnsupported, true))
+	require.False(t, damagedFiles{}.mayAskForComparator(unknown, true))
+}
+
 // A repair may change only the reported keys, and only to values that they have had.
 func TestHistoryAcceptsOnlyReportedLosses(t *testing.T) {
 	f := &modelFamily{name: "f", keys: [][]byte{[]byte("a"), []byte("b")}}

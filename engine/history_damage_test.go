@@ -74,8 +74,10 @@ func (g *generator) findFilePart(names []string) (name string, offset int) {
 }
 
 // damage flips a bit in one of the files, or fills a sector with zeros or random bytes. It favors
-// the newest file, its end, the headers of its records, and the bytes before a misleading value.
-func (g *generator) damage(names []string) {
+// the newest file, its end, the headers of its records, and the bytes before a misleading value. It
+// reports whether it has written zeros.
+func (g *generator) damage(names []string) (zeros bool) {
+	g.subject.disk.wasDamaged = true
 	name, value := g.findFilePart(names)
 	if name == "" || g.oneIn(3) {
 		name, value = pick(g.rng, names[len(names)-1], pick(g.rng, names...), pick(g.rng, names...)), 0
@@ -83,7 +85,7 @@ func (g *generator) damage(names []string) {
 	data, boundaries := g.readFile(name)
 	f, err := g.subject.disk.files().OpenReadWrite(name, vfs.Buffered)
 	if err != nil || len(data) == 0 {
-		return // a compaction has just deleted the file
+		return false // a compaction has just deleted the file
 	}
 	defer f.Close()
 	at := pick(g.rng, g.rng.IntN(len(data)), len(data)-1-g.rng.IntN(pick(g.rng, 64, 1000, 5000)), pick(g.rng, boundaries...)+g.rng.IntN(32))
@@ -103,6 +105,7 @@ func (g *generator) damage(names []string) {
 	}
 	g.log.printf("damage %s with %s at [%d, %d) of %d", name, kind, at, at+len(garbage), len(data))
 	g.must("damage "+name, errors.Join(second(f.WriteAt(garbage, int64(at))), f.Sync()))
+	return kind == "zeros"
 }
 
 // damageOpen damages files of the open database, and repairs them while the writer continues.
@@ -280,12 +283,10 @@ func (g *generator) damageClosed() {
 	if g.oneIn(6) {
 		g.repairWithoutManifest()
 	}
-	readable := true
+	var kinds []filename.Type
 	for range pick(g.rng, 1, 1, 2, 3) {
 		kind := pick(g.rng, types...)
-		// Without a close record, a reader takes damaged last edits for a torn tail. If they had
-		// dropped a family, the reader may ask for that family's comparator.
-		readable = readable && (kind != filename.Manifest || (clean && !g.hasDropped && !slices.Contains(types, filename.CloseRecord)))
+		kinds = append(kinds, kind)
 		if names := g.filesOf(kind); len(names) > 0 && g.oneIn(8) {
 			name := pick(g.rng, names...)
 			g.log.printf("remove %s", name)
@@ -294,9 +295,7 @@ func (g *generator) damageClosed() {
 			g.damage(names)
 		}
 	}
-	if readable {
-		g.readDamaged()
-	}
+	g.readDamaged(damagedFiles{manifest: slices.Contains(kinds, filename.Manifest), closed: clean && !slices.Contains(kinds, filename.CloseRecord)})
 	g.changeFaults()
 	for !g.succeeded("Repair", second(engine.Repair(s.dir, s.newOptions(g.families, false)))) {
 		g.heal()
@@ -309,15 +308,33 @@ func (g *generator) damageClosed() {
 	g.checkAgreement(lost)
 }
 
+// damagedFiles describes a stopped database before its repair.
+type damagedFiles struct {
+	manifest bool // the manifest is damaged
+	closed   bool // an intact close record exists
+}
+
+// mayAskForComparator reports whether err can stem from a family whose drop the manifest has lost.
+func (d damagedFiles) mayAskForComparator(err error, hasDropped bool) bool {
+	return d.manifest && hasDropped && strings.Contains(fmt.Sprint(err), "comparator")
+}
+
+// mayMissEdits reports whether a reader has taken the damaged last edits for a torn tail, and has
+// said so. Only a close record can distinguish the two.
+func (d damagedFiles) mayMissEdits(tails []engine.DroppedTail) bool {
+	return d.manifest && !d.closed && slices.ContainsFunc(tails, func(t engine.DroppedTail) bool { return strings.HasPrefix(t.File, "MANIFEST") })
+}
+
 // readDamaged requires a reader of the damaged database to return the right contents or an error.
-func (g *generator) readDamaged() {
-	var got dbContents
+func (g *generator) readDamaged(d damagedFiles) {
 	reader, err := engine.OpenReadOnly(g.subject.dir, g.subject.newOptions(g.families, false))
-	if err == nil {
-		defer reader.Close()
-		got, err = scanFamilies(reader, nil, g.oneIn(2))
+	if errors.Is(err, engine.ErrCorruption) || d.mayAskForComparator(err, g.hasDropped) {
+		return
 	}
-	if !errors.Is(err, engine.ErrCorruption) {
+	g.must("a reader of the damaged database", err)
+	defer reader.Close()
+	got, err := scanFamilies(reader, nil, g.oneIn(2))
+	if !errors.Is(err, engine.ErrCorruption) && !d.mayMissEdits(reader.Metrics().DroppedTails) {
 		g.must("a reader of the damaged database", err)
 		g.match("a reader of the damaged database", got, g.timeline[g.current])
 	}

@@ -20,6 +20,7 @@ type faultyDisk struct {
 	mem        *vfs.Mem // nil for the operating system's file system
 	log        *historyLog
 	wasLimited bool          // the disk has had a capacity since the database was opened
+	wasDamaged bool          // a file has been damaged since the database was opened
 	hasFailed  atomic.Bool   // an operation has failed since the database was opened
 	progress   atomic.Int64  // counts file operations, steps and the ends of pauses
 	newPause   chan struct{} // signaled when a pause begins
@@ -89,21 +90,29 @@ func (d *faultyDisk) writerFS() vfs.FS {
 	if d.mem == nil {
 		return d.files() // a wrapper would keep the engine from mapping files
 	}
-	return d.withFaults("writer", &d.writer)
+	pagewise := pagewiseFS{d.mem, func(name string) { d.mayCrash("writer", "the next page of", name) }}
+	return d.withFaults(pagewise, "writer", &d.writer)
 }
 
-func (d *faultyDisk) withFaults(process string, plan *faultPlan) vfs.FS {
-	fault := vfs.NewFault(d.files())
+// mayCrash counts an operation, and calls d.crash if that is due.
+func (d *faultyDisk) mayCrash(process, op, name string) {
+	d.update(func() {
+		d.untilCrash--
+		if d.crash != nil && d.untilCrash < 0 {
+			d.log.printf("    %s: crash before %s %s", process, op, name)
+			d.crash()
+			d.crash = nil
+		}
+	})
+}
+
+func (d *faultyDisk) withFaults(files vfs.FS, process string, plan *faultPlan) vfs.FS {
+	fault := vfs.NewFault(files)
 	fault.SetSleep(func(time.Duration) { d.pause() })
 	fault.Add(vfs.Rule{Forever: true, Delay: 1, Match: func(op vfs.Op, name string) (pauses bool) {
 		d.progress.Add(1)
+		d.mayCrash(process, op.String(), name)
 		d.update(func() {
-			d.untilCrash--
-			if d.crash != nil && d.untilCrash < 0 {
-				d.log.printf("    %s: crash before %v %s", process, op, name)
-				d.crash()
-				d.crash = nil
-			}
 			pauses = plan.pausesLeft > 0 && plan.pause.has(d.rng, op, name)
 			if pauses {
 				d.log.printf("    %s: pause before %v %s", process, op, name)

@@ -69,7 +69,7 @@ func (g *generator) overlap(name string, scope scope, step func(), call func() e
 func (g *generator) readerOptions() *engine.Options {
 	d := g.subject.disk
 	opts := g.subject.newOptions(g.definitions, true)
-	opts.FS = d.withFaults("reader", &d.reader)
+	opts.FS = d.withFaults(d.files(), "reader", &d.reader)
 	return opts
 }
 
@@ -190,21 +190,20 @@ func (g *generator) checkCopy(c dbCopy, moments ...moment) {
 
 // maintainConcurrently runs maintenance or a check while the writer continues.
 func (g *generator) maintainConcurrently() {
-	family := g.family()
-	name, _, call := g.newMaintenance(family)
+	m := g.newMaintenance()
 	if g.oneIn(4) {
 		dir, opts := g.subject.dir, g.readerOptions()
-		name, call = "CheckWith", func() error {
+		m = maintenance{name: "CheckWith", call: func() error {
 			report, err := engine.CheckWith(context.Background(), dir, opts, nil)
 			if err != nil {
 				return err
 			}
 			return errors.Join(report.Problems...)
-		}
+		}}
 	}
-	err := g.overlap(name, reading, g.step, call)
-	if !errors.Is(err, engine.ErrNoFamily) || slices.Contains(g.families, family) {
-		g.succeeded(name, err)
+	err := g.overlap(m.name, reading, g.step, m.call)
+	if !m.mayRefuse(err, g.timeline[g.current]) {
+		g.succeeded(m.name, err)
 	}
 }
 

@@ -110,7 +110,46 @@ func (g *generator) reopen(afterPowerCut bool, moments ...moment) {
 		g.checkFiles(afterPowerCut)
 	}
 	g.resetModel(g.match("a reader of the stopped database", g.readStopped(), moments...))
+	if !afterPowerCut && g.subject.disk.mem != nil {
+		g.checkTailMark()
+	}
 	g.open(true)
+}
+
+// checkTailMark opens copies of the closed or killed database. Open must not report a dropped tail
+// unless a fault has occurred, and must not lose writes to a damaged WAL without a report.
+func (g *generator) checkTailMark() {
+	d, original := g.subject.disk, g.subject.disk.mem
+	defer func() { d.mem = original }()
+	if !d.hasFailed.Load() && !d.wasDamaged {
+		d.mem = original.CrashKeepAll()
+		_, marked, err := g.openAndScan()
+		g.must("open a copy of the disk", err)
+		if marked {
+			g.failf("Open has reported a dropped tail without a power failure, an I/O error or damage")
+		}
+	}
+	d.mem = original.CrashKeepAll()
+	if logs := g.filesOf(filename.Log); g.damages && len(logs) > 0 && !g.damage(logs) { // zeros look unwritten
+		if got, marked, err := g.openAndScan(); !marked && !errors.Is(err, engine.ErrCorruption) {
+			g.must("open a copy with a damaged WAL", err)
+			g.match("a copy with a damaged WAL", got, g.timeline[g.current])
+		}
+	}
+}
+
+// openAndScan returns the contents of the database, and whether Open has marked a dropped tail.
+func (g *generator) openAndScan() (got dbContents, marked bool, _ error) {
+	s := g.subject
+	for _, mark := range g.filesOf(filename.DroppedTail) {
+		g.must("remove "+mark, s.disk.mem.Remove(mark))
+	}
+	db, err := engine.Open(s.dir, s.newOptions(g.families, true))
+	if err != nil {
+		return nil, false, err
+	}
+	got, err = scanFamilies(db, nil, false)
+	return got, len(g.filesOf(filename.DroppedTail)) > 0, errors.Join(err, db.Close())
 }
 
 // checkFiles requires the stopped database to be intact. A power failure may leave intact records
@@ -140,7 +179,7 @@ func (g *generator) readStopped() dbContents {
 func (g *generator) open(exists bool) {
 	s, d := g.subject, g.subject.disk
 	d.hasFailed.Store(false)
-	d.wasLimited = false
+	d.wasLimited, d.wasDamaged = false, false
 	g.changeFaults()
 	if g.smallDisk && exists && g.oneIn(2) { // the flush of the WAL may just fit
 		g.limitDisk(g.rng.Int64N(1 + g.roomToOpen() + g.bytesIn(filename.Log)))

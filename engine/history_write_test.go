@@ -3,6 +3,7 @@ package engine_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -271,49 +272,59 @@ func (g *generator) ingestTables(f *modelFamily, tables [][]modelWrite) {
 	g.add("ok", func(s *subject) string { return outcome("ok", s.ingest(f, tables)) }, "Ingest(%v)", tables)
 }
 
-func (g *generator) flush() { g.runMaintenance("Flush", true, g.subject.db.Flush) }
+// maintenance is a call that must not change any result.
+type maintenance struct {
+	name   string
+	family *modelFamily // nil if the call applies to the whole database
+	syncs  bool         // it makes all earlier writes durable
+	call   func() error
+}
 
-// maintain adds an operation that must not change any result.
-func (g *generator) maintain() { g.runMaintenance(g.newMaintenance(g.family())) }
+// mayRefuse reports whether the drop of the call's family explains err. now is the current state.
+func (m maintenance) mayRefuse(err error, now moment) bool {
+	return errors.Is(err, engine.ErrNoFamily) && m.family != nil && !slices.Contains(now.families, m.family)
+}
 
-// newMaintenance returns a call that must not change any result. syncs reports whether it makes
-// all earlier writes durable.
-func (g *generator) newMaintenance(family *modelFamily) (name string, syncs bool, call func() error) {
-	r, ctx := g.openBounds(family, 4), context.Background()
+func (g *generator) flush() { g.runMaintenance(maintenance{"Flush", nil, true, g.subject.db.Flush}) }
+
+func (g *generator) maintain() { g.runMaintenance(g.newMaintenance()) }
+
+func (g *generator) newMaintenance() maintenance {
+	r, ctx := g.openBounds(g.family(), 4), context.Background()
 	db, f, keys := g.subject.db, g.subject.family(r.family), g.subject.keySpace(r.family)
 	switch n := g.rng.IntN(32); {
 	case n < 2:
-		return "Sync", true, db.Sync
+		return maintenance{"Sync", nil, true, db.Sync}
 	case n < 3:
-		return "Verify", true, func() error { return db.Verify(ctx) }
+		return maintenance{"Verify", nil, true, func() error { return db.Verify(ctx) }}
 	case n < 4:
-		return "VerifyFrom", true, func() error { return db.VerifyFrom(ctx, engine.VerifyPosition{}, func(engine.VerifyPosition) {}) }
+		return maintenance{"VerifyFrom", nil, true, func() error { return db.VerifyFrom(ctx, engine.VerifyPosition{}, func(engine.VerifyPosition) {}) }}
 	case n < 8:
-		return "WaitIdle", false, func() error { return db.WaitIdle(ctx) }
+		return maintenance{"WaitIdle", nil, false, func() error { return db.WaitIdle(ctx) }}
 	case n < 9:
-		return "Compact all families", true, func() error { return db.Compact(nil, nil) }
+		return maintenance{"Compact all families", nil, true, func() error { return db.Compact(nil, nil) }}
 	case n < 12:
-		return "Purge " + r.family.name, false, f.Purge
+		return maintenance{"Purge " + r.family.name, r.family, false, f.Purge}
 	case n < 17:
-		return fmt.Sprintf("Compact(%s)", r), !r.empty(), func() error { return keys.Compact(r.lo, r.hi) }
+		return maintenance{fmt.Sprintf("Compact(%s)", r), r.family, !r.empty(), func() error { return keys.Compact(r.lo, r.hi) }}
 	case n < 20:
-		return fmt.Sprintf("CompactContext(%s)", r), !r.empty(), func() error { return keys.CompactContext(ctx, r.lo, r.hi) }
+		return maintenance{fmt.Sprintf("CompactContext(%s)", r), r.family, !r.empty(), func() error { return keys.CompactContext(ctx, r.lo, r.hi) }}
 	case n < 21:
-		return "Metrics", false, func() error {
+		return maintenance{"Metrics", nil, false, func() error {
 			_ = db.Metrics().String()
 			return nil
-		}
+		}}
 	}
-	return "Flush", true, db.Flush
+	return maintenance{"Flush", nil, true, db.Flush}
 }
 
-// runMaintenance makes a call from newMaintenance, unless the configuration skips it.
-func (g *generator) runMaintenance(name string, syncs bool, call func() error) {
+// runMaintenance makes the call, unless the configuration skips it.
+func (g *generator) runMaintenance(m maintenance) {
 	if g.rng.Float64() < g.subject.config.skipMaintenance {
 		return
 	}
-	g.call(name, call)
-	if syncs {
+	g.call(m.name, m.call)
+	if m.syncs {
 		g.durable = g.current
 	}
 }
