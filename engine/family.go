@@ -267,7 +267,8 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 			f.cancel()
 		}
 	}
-	// Repair recreates a family that has a section, unless the manifest has used its ID.
+	// A failure may leave the new families in the OPTIONS file. Repair would recreate them from
+	// there, unless the manifest marks their IDs as used.
 	if err != nil && db.set.SkipFamilyIDs(added[len(added)-1].meta.ID) != nil {
 		return errors.Join(err, db.rollBackEdit())
 	}

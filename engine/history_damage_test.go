@@ -320,7 +320,7 @@ func (d damagedFiles) mayAskForComparator(err error, hasDropped bool) bool {
 }
 
 // mayMissEdits reports whether a reader has taken the damaged last edits for a torn tail, and has
-// said so. Only a close record can distinguish the two.
+// reported that tail. Only a close record can distinguish the two.
 func (d damagedFiles) mayMissEdits(tails []engine.DroppedTail) bool {
 	return d.manifest && !d.closed && slices.ContainsFunc(tails, func(t engine.DroppedTail) bool { return strings.HasPrefix(t.File, "MANIFEST") })
 }
