@@ -110,6 +110,7 @@ func (p *process) execute(f func()) {
 		defer func() {
 			p.executing = false
 			if !p.unwinding {
+				p.checkLasting()
 				return
 			}
 			if cause := recover(); cause != nil && cause != errKilled { // a task recovers by itself

@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"math"
+	"slices"
+	"strings"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -207,8 +209,36 @@ func (p *process) noteRequest(request []byte) {
 	p.used.ceiling = max(p.used.ceiling, q.Ballot.Time)
 }
 
-// noteWrite allows the process to lower its ceiling when its clock steps back.
+// lastingEntries has the prefixes of the metadata that must survive a dropped tail; see package
+// recovery. "run" begins the incarnations of the node and of its peers.
+var lastingEntries = []string{"run", "fence", "ceiling", "hand-off", "stale"}
+
+// checkLasting follows each event, because the node may have told its peers of those entries.
+func (p *process) checkLasting() {
+	if len(p.lasting) == 0 || p.dead {
+		return
+	}
+	dropped := p.n.store.DropLastSync()
+	for _, name := range p.lasting {
+		if !bytes.Equal(metaOn(dropped, name), metaOn(p.n.store, name)) {
+			p.w.history.violation(p.w, "%s has used its entry %q, which a dropped tail would lose", p.n.name(), name)
+		}
+	}
+	p.lasting = nil
+}
+
+// noteWrite records the work of checkLasting. It also allows the process to lower its ceiling when
+// its clock steps back.
 func (p *process) noteWrite(ops []core.Op) {
+	for _, op := range ops {
+		if op.Key[0] != byte(core.SpaceMeta) || op.Delete || p.w.syncVisits == nil {
+			continue
+		}
+		name := string(op.Key[1:])
+		if slices.ContainsFunc(lastingEntries, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+			p.lasting = append(p.lasting, name)
+		}
+	}
 	if p.w.mayStepBack() && len(ops) > 0 && bytes.Equal(ops[0].Key, metaKey("ceiling")) {
 		p.used.ceiling = min(p.used.ceiling, distrib.Timestamp(binary.BigEndian.Uint64(ops[0].Value)))
 	}

@@ -195,7 +195,7 @@ func (p *process) checkStart() {
 	case p.w.clocks == arbitraryClocks:
 	case seconds > int64(n.orderedAt/time.Second):
 		p.w.history.violation(p.w, "%s has started incarnation %d, which a later store cannot exceed by its time", n.name(), self.Incarnation)
-	case p.Decision.Lost && !p.hasLoaded && p.w.disaster == nil && seconds < int64(n.lostAt/time.Second)-1:
+	case (p.Decision.Lost || p.wasEmpty) && !p.hasLoaded && p.w.disaster == nil && seconds < int64(n.lostAt/time.Second)-1:
 		p.w.history.violation(p.w, "%s has started incarnation %d without its store, without etcd and without the time", n.name(), self.Incarnation)
 	}
 }
