@@ -24,6 +24,7 @@ type redisServer struct {
 
 // listenRESP opens the port early, so that a node with a wrong address fails before it joins.
 func (n *Node) listenRESP(ctx context.Context) error {
+	n.redis.flushes.RecordStart() // even without a port, the node answers for its silent peers
 	if n.cfg.RESP == "" {
 		return nil
 	}
@@ -36,7 +37,6 @@ func (n *Node) listenRESP(ctx context.Context) error {
 		return nil
 	})
 	n.redis.listener = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections})
-	n.redis.flushes.RecordStart()
 	n.redis.addr = n.cfg.advertised(ctx, l.Addr().String())
 	return nil
 }
