@@ -36,7 +36,7 @@ func TestEngineStore(t *testing.T) {
 			s = opened
 			return s
 		}
-		t.Cleanup(func() { _ = s.Close() }) // likewise
+		t.Cleanup(func() { _ = s.Close() }) // its disk may be full
 		return open(vfs.NewMem()), storetest.Faults{
 			Crash: func() core.Store { return open(mem.Crash(rng)) },
 			DropTail: func(tag []byte) (core.Store, bool) {

@@ -89,7 +89,8 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to
 // Received returns the number of requests that have arrived, except pings and clock probes.
 func (s *Server) Received() uint64 { return s.received.Load() }
 
-// LastRequest returns when the latest of those requests from a node arrived, or the zero time.
+// LastRequest returns when the latest request from a node arrived, or the zero time. Pings and
+// clock probes do not count.
 func (s *Server) LastRequest(from uint64) time.Time {
 	if at, ok := s.lastRequests.Load(from); ok && at.(*atomic.Int64).Load() != 0 {
 		return s.started.Add(time.Duration(at.(*atomic.Int64).Load()))

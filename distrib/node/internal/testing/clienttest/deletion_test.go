@@ -187,7 +187,7 @@ func (r *deletionRun) start(t *testing.T, s *simulatedCluster) {
 	case deadNode:
 		r.isolate(r.nodes, true)
 		r.redis[r.nodes].announcementsRefused.Store(rng.IntN(2) == 0)
-		time.Sleep(time.Second) // for its requests in flight
+		time.Sleep(time.Second) // lets the node's requests in flight end
 	case brokenLink:
 		r.cutLink(1, r.nodes, true)
 	}

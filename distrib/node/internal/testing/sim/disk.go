@@ -213,7 +213,8 @@ func (p *process) noteRequest(request []byte) {
 // recovery. "run" begins the incarnations of the node and of its peers.
 var lastingEntries = []string{"run", "fence", "ceiling", "hand-off", "stale"}
 
-// checkLasting follows each event, because the node may have told its peers of those entries.
+// checkLasting checks that a dropped tail cannot lose the lastingEntries that an event has written.
+// It runs after each event, because the node may have sent those entries to its peers.
 func (p *process) checkLasting() {
 	if len(p.lasting) == 0 || p.dead {
 		return
@@ -227,8 +228,8 @@ func (p *process) checkLasting() {
 	p.lasting = nil
 }
 
-// noteWrite records the work of checkLasting. It also allows the process to lower its ceiling when
-// its clock steps back.
+// noteWrite records the entries that checkLasting must check. It also allows the process to lower
+// its ceiling when its clock steps back.
 func (p *process) noteWrite(ops []core.Op) {
 	for _, op := range ops {
 		if op.Key[0] != byte(core.SpaceMeta) || op.Delete || p.w.syncVisits == nil {

@@ -20,7 +20,7 @@ type metadata struct {
 	down      bool
 	downUntil time.Duration
 	recovered *ring.Ring // the ring that served reads when the last forced recovery began
-	isLost    bool       // it stays down until a forced recovery replaces it
+	isLost    bool       // the store stays down until a forced recovery replaces it
 }
 
 func (m *metadata) available() bool { return !m.down && !m.isLost }
