@@ -163,8 +163,11 @@ func (s store) Apply(ops []core.Op, sync core.Sync) error {
 			return err
 		}
 		s.n.w.meter.onApply(ops, sync)
+		if err := s.Mem.Apply(ops, sync); err != nil {
+			return err
+		}
 		s.n.running.noteWrite(ops)
-		return s.Mem.Apply(ops, sync)
+		return nil
 	})
 }
 
