@@ -211,3 +211,16 @@ func TestGapIgnoresRecordInDamagedValue(t *testing.T) {
 		t.Errorf("the gap ends at %d, want %d", gap.End, want)
 	}
 }
+
+// A value may contain 24 bytes and their checksum, such as a short block of a table.
+func TestGapIgnoresUnsupportedHeaderInDamagedValue(t *testing.T) {
+	value := bytes.Repeat([]byte{1}, 24)
+	value = binary.LittleEndian.AppendUint32(value, block.Checksum(block.ChecksumCRC32C, value))
+	file, xs := newBlob(t, [][]byte{nil, value, nil}, block.None)
+	file[xs[0].Offset+xs[0].Size] ^= 1 // the length of the second key
+	gap, err := blob.FindGap(t.Context(), newFile(blobName, file), 0, nil)
+	must(t, err)
+	if want := xs[1].Offset + xs[1].Size; gap.End != want {
+		t.Errorf("the gap ends at %d, want %d", gap.End, want)
+	}
+}

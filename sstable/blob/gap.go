@@ -3,6 +3,7 @@ package blob
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"path"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -40,7 +41,8 @@ func FindGap(ctx context.Context, f vfs.File, family uint32, dead *DeadSet) (gap
 	defer w.release()
 	for at := int64(HeaderLen); ; {
 		at, _, err = r.iterateFrom(&w, at, dead, visit)
-		if _, damaged := corrupt.As(err); !damaged {
+		// After a gap, the scan may be inside a value, whose bytes can resemble any header.
+		if _, damaged := corrupt.As(err); !damaged && (gap == nil || !errors.Is(err, corrupt.ErrUnsupported)) {
 			return gap, err
 		}
 		if at, err = r.nextHeader(&w, at); err != nil {
