@@ -417,6 +417,28 @@ func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 	}
 }
 
+// An open iterator keeps the tables of a dropped family on disk.
+func TestRepairIgnoresTablesOfDroppedFamily(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	defer db.Close()
+	old, err := db.CreateFamily("old", &engine.FamilyOptions{Comparator: caseInsensitive})
+	require.NoError(t, err)
+	require.NoError(t, old.Put([]byte("key"), []byte("2"), nil))
+	put(t, db, "a=1")
+	require.NoError(t, db.Flush())
+	defer old.NewIterator(nil).Close()
+	require.NoError(t, db.DropFamily("old"))
+	killed := fs.CrashKeepAll()
+	require.Len(t, filesLike(t, killed, "db", "*.sst"), 2)
+	require.NoError(t, killed.Remove(filesLike(t, killed, "db", "MANIFEST-*")[0]))
+
+	report, err := engine.Repair("db", small(killed))
+	require.NoError(t, err)
+	require.Empty(t, report.Ranges)
+	requireStored(t, "db", killed, "a=1")
+}
+
 // A failed CreateFamily may leave its section in the OPTIONS file.
 func TestRepairIgnoresFailedCreateFamily(t *testing.T) {
 	mem := vfs.NewMem()

@@ -109,6 +109,11 @@ func (r *repairer) verifyKnownTable(t *repairTable) (present bool, err error) {
 // if the table is of no use. A damaged table is normally one that a crash left unfinished.
 func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 	c, err := r.readTable(&manifest.Table{Num: num, Order: r.db.defaultFamily.meta.Order}, r.guessing)
+	if e, ok := errors.AsType[*sstable.ComparatorError](err); ok { // harmless if the table's family has been dropped
+		points := manifest.Table{Num: num, Order: ikey.Opaque(e.Properties.Comparator)}
+		_, err = r.familyOfTable(&tableContents{points: points, properties: e.Properties})
+		return nil, err
+	}
 	if err != nil {
 		return nil, err
 	}

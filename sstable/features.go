@@ -30,7 +30,7 @@ func (r *Reader) checkFeatures() error {
 	case r.footer.version < minVersion:
 		return unsupportedVersion(r.src.Name, r.footer.version)
 	case !known:
-		return unsupported(r.src.Name, "comparator %s", p.Comparator)
+		return unknownComparator(r.src.Name, *p)
 	case p.IndexType > indexFirstKey:
 		return unsupported(r.src.Name, "index type %d", p.IndexType)
 	case p.ExternalVersion > ExternalVersion:
@@ -81,6 +81,20 @@ func (r *Reader) Portable() bool {
 // unsupported returns an error for an intact table that uses the given feature.
 func unsupported(file, format string, args ...any) error {
 	return corrupt.Wrap(file, -1, corrupt.Unsupportedf(format, args...))
+}
+
+// ComparatorError is the error for a table whose comparator the caller has not supplied. It counts
+// as an unsupported feature.
+type ComparatorError struct {
+	Properties Properties // of the table
+	error
+}
+
+// Unwrap returns the error that names the file and the comparator.
+func (e *ComparatorError) Unwrap() error { return e.error }
+
+func unknownComparator(file string, p Properties) error {
+	return &ComparatorError{p, unsupported(file, "comparator %s", p.Comparator)}
 }
 
 func unsupportedVersion(file string, version uint32) error {

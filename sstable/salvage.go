@@ -324,7 +324,7 @@ func (s *Salvaged) addMetaBlock(h block.Handle, data []byte) error {
 		s.RangeDelsLost = s.RangeDelsLost && p.NumRangeDeletions > 0
 		var known bool
 		if s.r.order, known = ikey.FindOrder(p.Comparator, s.r.opts.Orders); !known {
-			return unsupported(origin.File, "comparator %s", p.Comparator)
+			return unknownComparator(origin.File, p)
 		}
 	}
 	return nil
