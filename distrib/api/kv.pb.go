@@ -2097,7 +2097,7 @@ type ScanRequest struct {
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// As in GetRequest. A scan with keys_only does not need it.
 	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
-	// As in GetRequest, for every key whose replicas differ, including deleted ones. A node of release
+	// As in GetRequest, for each key that the scan omits as deleted or expired. A node of release
 	// 0.3.0 ignores it.
 	Repair        bool `protobuf:"varint,13,opt,name=repair,proto3" json:"repair,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -40,9 +40,9 @@ type ScanOptions struct {
 	// KeysOnly leaves Item.Siblings and Item.Context empty, so only Item.Key and Item.Found are
 	// meaningful.
 	KeysOnly bool
-	// Repair makes the scan wait for read repair of every key whose replicas differ; see
-	// GetOptions.Repair. Without it, the scan may omit a key that only a minority has deleted, and
-	// a later read may still find that key.
+	// Repair makes the scan wait for read repair of each key that it omits as deleted or expired;
+	// see GetOptions.Repair. Without it, the scan may omit a key that only a minority has deleted,
+	// and a later read may still find that key.
 	Repair bool
 }
 

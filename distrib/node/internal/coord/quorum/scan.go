@@ -31,13 +31,15 @@ type ScanOptions struct {
 	Filter core.KeyFilter
 	// OmitValues allows the scan to leave out the bytes of the values.
 	OmitValues bool
-	// Progress, if not nil, is called between two pages, even if they have no selected key. All
-	// keys with a token below position have been visited. An error from it ends the scan.
+	// Progress, if not nil, is called between two pages, even if they have no selected key, and
+	// after each repair. All keys with a token below position have been visited. An error from it
+	// ends the scan.
 	Progress func(position uint64) error
 	// R is the number of replicas to read: 1 to N, All, or 0 for a majority of N.
 	R int
-	// Repair makes the scan read a key again if its replicas differ, and wait for the read repair.
-	Repair bool
+	// Repair, if not nil, receives the merged record of each key whose replicas differ. If it
+	// returns true, the scan reads that key again, and waits for the read repair.
+	Repair func(core.Record) bool
 	// Now, in Unix milliseconds, omits keys that are deleted or have expired by that time. If it is
 	// 0, no key is omitted.
 	Now int64
@@ -158,9 +160,10 @@ func (c *Coordinator) scan(
 // that exceeds s.recordBytes. The next page must start at that entry, and has a higher limit.
 func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func(key []byte, r core.Record) error) (visited int, err error) {
 	for i, e := range entries {
-		if e.latest.missingFrom(e.record) || (s.opts.Repair && e.differs) {
+		repair := e.differs && s.opts.Repair != nil && s.opts.Repair(e.record)
+		if repair || e.latest.missingFrom(e.record) {
 			got, err := s.awaitRecord(ctx, e.key, func(done func(*ReadResult, error)) func(error) {
-				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, Repair: s.opts.Repair, MaxBytes: s.recordBytes}, done)
+				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, Repair: repair, MaxBytes: s.recordBytes}, done)
 			})
 			var large *core.WithheldError
 			if errors.As(err, &large) && s.recordBytes > 0 && large.Bytes > s.recordBytes {
@@ -170,10 +173,15 @@ func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func
 			if err != nil {
 				return i, fmt.Errorf("scan: %w", err)
 			}
-			if s.opts.Repair { // the get may have used other replicas, and has repaired only its own result
+			if repair { // the get may have used other replicas, and has repaired only its own result
 				e.record = nil
 			}
 			e.record = vclock.Merge(e.record, got)
+		}
+		if repair && s.opts.Progress != nil { // each repair waits for an fsync, so a page can take seconds
+			if err := s.opts.Progress(ring.TokenOf(e.key).Hi); err != nil {
+				return i, err
+			}
 		}
 		if len(e.record) == 0 {
 			continue

@@ -123,7 +123,7 @@ func TestScanRepairsHiddenKey(t *testing.T) {
 		require.NoError(t, err)
 		co.Wait()
 		c.down[2] = false
-		require.Empty(t, scanned(t, co, ScanOptions{Now: 5, Repair: true}))
+		require.Empty(t, scanned(t, co, ScanOptions{Now: 5, Repair: func(core.Record) bool { return true }}))
 		co.Wait()
 		c.down[1], c.down[3] = true, false
 		require.Empty(t, scanned(t, c.coordinator(2), ScanOptions{Now: 5}))

@@ -86,7 +86,9 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 		p.visit = visit
 		p.cutoff = cutoffOf(stream.Context())
 		p.clusterTime = s.opts.Time.Wall
-		o.Repair = q.GetRepair()
+		if q.GetRepair() {
+			o.Repair = p.omitsVersions
+		}
 		memory := s.opts.Memory.Reservation()
 		defer memory.Release()
 		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes
@@ -145,7 +147,9 @@ type scanPage struct {
 	clusterTime func() time.Time
 }
 
-func (p *scanPage) add(stored []byte, r core.Record) error {
+// selectVersions returns the versions of r that the scan returns, and the type of the latest value.
+// The result is empty if none of those versions is a visible value.
+func (p *scanPage) selectVersions(r core.Record) (core.Record, api.ValueType) {
 	if p.cutoff != 0 {
 		r = p.cutoff.coveredVersions(r, p.clusterTime().UnixMilli())
 	}
@@ -155,10 +159,26 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	}
 	current, live := core.AsOf(visible, p.now)
 	if live == 0 {
+		return nil, 0
+	}
+	return r, latestType(current)
+}
+
+// omitsVersions reports whether the scan leaves out a version of r. Such a version needs a repair,
+// because it may hide a value that other quorums still read. The other keys need none, because
+// their contexts cover those values. A full replica would also refuse their repair.
+func (p *scanPage) omitsVersions(r core.Record) bool {
+	selected, _ := p.selectVersions(r)
+	return len(selected) < len(r)
+}
+
+func (p *scanPage) add(stored []byte, r core.Record) error {
+	r, latest := p.selectVersions(r)
+	if len(r) == 0 {
 		return nil
 	}
 	token := ring.TokenOf(stored).Hi
-	e := p.entry(stored, token, r, latestType(current))
+	e := p.entry(stored, token, r, latest)
 	if err := checkAccepted(p.request.GetAcceptCollections(), e.Key, e.Siblings); err != nil {
 		return err
 	}
