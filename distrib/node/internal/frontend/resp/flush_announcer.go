@@ -69,7 +69,8 @@ func (a Announcer) Receive(ctx context.Context, q Announcement) (Answer, error) 
 		return Answer{}, err
 	}
 	self, others := a.Cluster.Nodes()
-	own := Answer{Nodes: []uint64{self}, Unaware: max(unaware.timestamp, a.fastestClockAt(unaware.inDoubtAt))}
+	own := Answer{Nodes: []uint64{self}}
+	own.Unaware = max(ignoreWrongClock(unaware.timestamp, a.Cluster.Time().Wall()), a.fastestClockAt(unaware.inDoubtAt))
 	for _, id := range q.Silent {
 		own.Unaware = max(own.Unaware, a.fastestClockAt(a.Cluster.LastRequest(id)))
 	}
@@ -131,10 +132,12 @@ func (a Announcer) broadcast(ctx context.Context, q Announcement, nodes []uint64
 		}
 	}
 	sending.Wait()
+	now := a.Cluster.Time().Wall()
 	for i, answer := range answers {
-		if errs[i] != nil || service.IsFromWrongClock(answer.Clock, a.Cluster.Time().Wall().UnixMilli()) {
+		if errs[i] != nil || service.IsFromWrongClock(answer.Clock, now.UnixMilli()) {
 			answer.Clock = a.fastestClockAt(time.Now())
 		}
+		answer.Unaware = ignoreWrongClock(answer.Unaware, now)
 		all.merge(answer)
 	}
 	return all

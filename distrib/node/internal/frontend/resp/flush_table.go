@@ -30,21 +30,35 @@ type FlushTable struct {
 
 // latestUpdate bounds the timestamps that the updates of a node have written.
 type latestUpdate struct {
-	timestamp distrib.Timestamp // the highest of the successful updates
+	timestamp distrib.Timestamp // the highest of the successful updates; see ignoreWrongClock
 	inDoubtAt time.Time         // when an update last ended with an unknown timestamp, or zero
 }
 
 // RecordStart must be called when a node starts, because the table does not know the updates of
 // the previous process.
-func (t *FlushTable) RecordStart() { t.recordUpdate(latestUpdate{inDoubtAt: time.Now()}) }
+func (t *FlushTable) RecordStart() { t.recordDoubt() }
 
-func (t *FlushTable) recordUpdate(u latestUpdate) {
+// recordDoubt records that an update with an unknown timestamp may have just ended.
+func (t *FlushTable) recordDoubt() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latest.timestamp = max(t.latest.timestamp, u.timestamp)
-	if u.inDoubtAt.After(t.latest.inDoubtAt) {
-		t.latest.inDoubtAt = u.inDoubtAt
+	t.latest.inDoubtAt = time.Now()
+}
+
+// recordUpdate records the timestamp of a successful update. now is the cluster's time.
+func (t *FlushTable) recordUpdate(timestamp distrib.Timestamp, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.latest.timestamp = max(ignoreWrongClock(t.latest.timestamp, now), timestamp)
+}
+
+// ignoreWrongClock returns t, or 0 if t is from a wrong clock. Every cutoff covers such a
+// timestamp, but in a maximum it would hide the updates that the cutoff does not cover.
+func ignoreWrongClock(t distrib.Timestamp, now time.Time) distrib.Timestamp {
+	if service.IsFromWrongClock(t, now.UnixMilli()) {
+		return 0
 	}
+	return t
 }
 
 // announcedFlush is a current or recent flush on any node.

@@ -193,14 +193,15 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 		attempt = max(attempt, minAttempt(time.Since(began)))
 		r, swapErr := s.swap(ctx, at, &k, attempt, left)
 		if isUnknown(swapErr) {
-			s.flushes.recordUpdate(latestUpdate{inDoubtAt: time.Now()})
+			s.flushes.recordDoubt()
 		}
 		if swapErr != nil {
 			return swapErr
 		}
 		read, err = s.stateOf(r.Current)
 		if r.Swapped {
-			s.flushes.recordUpdate(latestUpdate{timestamp: read.time})
+			now, _ := s.now() // only a clock that is minutes off matters here
+			s.flushes.recordUpdate(read.time, now)
 			return nil
 		}
 	}

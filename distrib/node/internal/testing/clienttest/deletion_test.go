@@ -33,8 +33,9 @@ var (
 )
 
 // TestBulkDeletion runs FLUSHDB, the deletion by prefix of kvctl and DeleteTree concurrently with
-// random writes, while links fail and announcements of flushes are delayed. checkDeletions checks
-// each history. A seed determines the scenario, but not the order of simultaneous events.
+// random writes, while links fail, disks fill and announcements of flushes are delayed.
+// checkDeletions checks each history. A seed determines the scenario, but not the order of
+// simultaneous events.
 func TestBulkDeletion(t *testing.T) {
 	count := *histories
 	if count == 0 {
@@ -62,6 +63,7 @@ const (
 	noFaults     faultPlan = "no faults"
 	deadNode     faultPlan = "the last node is cut off throughout"
 	brokenLink   faultPlan = "the link between the first and the last node is cut throughout"
+	fullDisk     faultPlan = "the last node's disk is full, so it lacks some earlier writes"
 	randomFaults faultPlan = "random faults"
 )
 
@@ -78,6 +80,7 @@ type deletionScenario struct {
 	thinkTime  time.Duration
 	latency    time.Duration
 	faults     faultPlan
+	wasAhead   bool // all clocks were far ahead before the history began
 }
 
 // deletionRun is one history.
@@ -110,7 +113,7 @@ func newDeletionRun(seed uint64) *deletionRun {
 		deleter: oneOf(rng, opFlush, opFlush, opDeletePrefix, opDeleteTree), deletions: oneOf(rng, 1, 1, 2),
 		namespace: oneOf(rng, "", orderedNamespace, promotedNamespace, lastWriteWinsNamespace), level: oneOf(rng, "linearizable", "quorum"),
 		thinkTime: oneOf(rng, 30*time.Millisecond, 300*time.Millisecond), latency: oneOf(rng, 0, 3*time.Millisecond, 30*time.Millisecond),
-		faults: oneOf(rng, noFaults, deadNode, brokenLink, randomFaults, randomFaults, randomFaults),
+		faults: oneOf(rng, noFaults, deadNode, brokenLink, fullDisk, randomFaults, randomFaults, randomFaults, randomFaults),
 	}
 	if s.deleter == opDeleteTree {
 		s.namespace = oneOf(rng, orderedNamespace, promotedNamespace)
@@ -121,6 +124,10 @@ func newDeletionRun(seed uint64) *deletionRun {
 			s.operations = append(s.operations, kind)
 		}
 	}
+	if s.faults == fullDisk && s.deleter == opFlush { // a flush fails if it must copy a later value to a full disk
+		s.operations = []opKind{opGet, opDel}
+	}
+	s.wasAhead = rng.IntN(3) == 0
 	return &deletionRun{deletionScenario: s, bits: map[string]int{}}
 }
 
@@ -153,6 +160,7 @@ func (r *deletionRun) run(t *testing.T, s *simulatedCluster) {
 	all.Wait()
 	for id := range r.redis {
 		r.isolate(id, false)
+		s.nodes[id].disk.full.Store(false)
 	}
 	r.readAllKeys()
 	if key, err := checkDeletions(r.history); err != nil {
@@ -170,6 +178,9 @@ func (r *deletionRun) start(t *testing.T, s *simulatedCluster) {
 		r.store, err = valkeyriestore.Open(s.openArgs(t.Context(), client.Options{Namespace: r.namespace}))
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = r.store.Close() }) // it cannot fail
+	}
+	if r.wasAhead {
+		r.updateWithWrongClocks()
 	}
 	const maxOffset = clockoffset.DefaultMaxOffset
 	for from := uint64(1); from <= r.nodes; from++ {
@@ -190,7 +201,27 @@ func (r *deletionRun) start(t *testing.T, s *simulatedCluster) {
 		time.Sleep(time.Second) // lets the node's requests in flight end
 	case brokenLink:
 		r.cutLink(1, r.nodes, true)
+	case fullDisk:
+		s.nodes[r.nodes].disk.full.Store(true)
+		for range r.keys {
+			r.execute(c, opSet, keyName(rng.IntN(r.keys)))
+		}
 	}
+}
+
+// updateWithWrongClocks sets all clocks ahead, and updates a key through each node. The history
+// does not use that key.
+func (r *deletionRun) updateWithWrongClocks() {
+	for _, n := range r.cluster.nodes {
+		n.clockOffset.Store(int64(time.Hour))
+	}
+	for id := uint64(1); id <= r.nodes; id++ {
+		c := r.connect(id, r.level)
+		_, _, err := c.do("INCR " + keyName(r.keys))
+		c.close()
+		require.NoError(r.t, err)
+	}
+	time.Sleep(time.Second) // lets the requests in flight end
 }
 
 func (r *deletionRun) connect(node uint64, level string) *redisClient {
@@ -338,6 +369,7 @@ func (r *deletionRun) injectFaults(rng *rand.Rand) {
 			"cut link":     func(on bool) { r.cutLink(n.id, peer, on) },
 			"cut one way":  r.cluster.cut[n.id][peer].Store,
 			"slow link":    func(on bool) { addDelay(link, delay, on) },
+			"full disk":    n.disk.full.Store,
 			"late flushes": func(on bool) { addDelay(&n.announcementDelay, delay, on) },
 			"seems down":   n.announcementsRefused.Store,
 			"down":         func(on bool) { r.takeDown(n, on, delay) },

@@ -91,11 +91,18 @@ type simulatedNode struct {
 	service  *service.Server
 	runtime  *coordinator.Runtime
 	listener *testenv.MemListener
+	disk     simulatedDisk
 
 	time        *clockoffset.Monitor
 	clockOffset atomic.Int64    // a time.Duration
 	lastRequest [8]atomic.Int64 // when a request from each node has last arrived, in Unix nanoseconds
 }
+
+// simulatedDisk implements handler.Disk.
+type simulatedDisk struct{ full atomic.Bool }
+
+func (d *simulatedDisk) Full() bool { return d.full.Load() }
+func (d *simulatedDisk) OnDelete()  {}
 
 // simulate runs test against a new cluster in simulated time.
 func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCluster), options ...grpc.ServerOption) {
@@ -125,6 +132,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	h := handlertest.Start(s.t, replica.Options{
 		Store: storetest.NewMem(), Node: id, OnChange: watches.Wake, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
 	})
+	h.Disk = &n.disk
 	h.Clock = hlc.New(n.time.Wall)
 	view := ring.Steady(s.ring)
 	h.View = func() (*ring.View, func()) { return view, func() {} }
