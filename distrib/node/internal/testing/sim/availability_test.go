@@ -20,6 +20,7 @@ func TestPlantedOutages(t *testing.T) {
 	others := func(s *script) []*node {
 		return slices.DeleteFunc(slices.Clone(s.nodes), func(n *node) bool { return slices.Contains(s.owners(s.key), n) })
 	}
+	leave := func(s *script, n *node) { s.commit(topology.Change{Kind: topology.Leave, Node: n.name()}) }
 	for _, test := range []struct {
 		name, want string
 		sync       core.Sync
@@ -54,6 +55,14 @@ func TestPlantedOutages(t *testing.T) {
 			s.b.space = lowSpace
 			s.injectFor(crash, s.b, time.Second)
 			s.write(s.a, api.Consistency_ONE, 1)
+		}},
+		{"disk hangs", excused, core.SyncNow, func(s *script) { s.b.hungUntil = s.now + time.Minute }},
+		{"disk has hung until recently", served, core.SyncNow, func(s *script) { s.b.hungUntil = s.now + 4*time.Second }},
+		{"coordinator is leaving", excused, core.SyncNow, func(s *script) { leave(s, s.a) }},
+		{"another owner is leaving", served, core.SyncNow, func(s *script) { leave(s, s.b) }},
+		{"its successor is down", excused, core.SyncNow, func(s *script) {
+			leave(s, s.b)
+			s.injectFor(crash, s.owners(s.key)[numOwners], forever)
 		}},
 		{"one clock is wrong", served, core.SyncNow, func(s *script) { others(s)[0].setClockOffset(time.Hour) }},
 	} {

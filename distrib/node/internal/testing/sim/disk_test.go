@@ -145,3 +145,22 @@ func TestPlantedRefusals(t *testing.T) {
 		})
 	}
 }
+
+// TestPlantedLastingEntries checks that only a refused write may lack a second fsync.
+func TestPlantedLastingEntries(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.syncVisits = map[string]int{}
+	p, disk := s.a.process, store{s.a.store, s.a}
+	fence := core.Op{Key: metaKey("fence"), Value: binary.BigEndian.AppendUint64(nil, 99)}
+	p.execute(func() { mustNot(core.SyncTwice(disk, fence)) })
+	s.a.space = noSpace
+	p.execute(func() {
+		mustNot(disk.DeleteRange(fence.Key, metaKey("fence\x00"), core.SyncNow))
+		require.Error(t, core.SyncTwice(disk, fence))
+	})
+	require.Empty(t, s.history.violations)
+
+	s.a.space = ampleSpace
+	p.execute(func() { mustNot(disk.Apply([]core.Op{fence}, core.SyncNow)) })
+	require.Contains(t, strings.Join(s.history.violations, "\n"), "which a dropped tail would lose")
+}
