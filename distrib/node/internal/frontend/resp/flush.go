@@ -252,9 +252,11 @@ func (f *flush) deleteCovered() error {
 	return keys.wait()
 }
 
-// deleteVersions deletes the versions in the context seen, and no others. A swap cannot delete only
-// some siblings, and under last-write-wins its tombstone could hide a concurrent write. Those cases
-// need an eventual delete.
+// deleteVersions deletes the versions in the context seen, and no others.
+//
+// It prefers a swap, which also cancels an update that only a minority has accepted. That update
+// could otherwise bring the old value back. A swap cannot delete only some siblings, and under
+// last-write-wins its tombstone could hide a concurrent write. Those cases need an eventual delete.
 func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error {
 	s := &f.server.store
 	ctx := admission.WithContinuation(f.ctx)
@@ -264,9 +266,12 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 	}
 	ns, _ := s.namespaces().Find(at.namespace) // the service reports an unknown namespace
 	mustSwap := ns.Promotes() == distrib.PromoteAlways
-	if mustSwap || (f.level == linearizable && !hasSiblings && !ns.LastWriteWins()) {
+	needsMajority := f.level == linearizable || f.level.Consistency == api.Consistency_QUORUM
+	if mustSwap || (needsMajority && !ns.LastWriteWins()) {
 		r, err := s.swap(ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
-		if err != nil || r.Swapped || mustSwap || len(r.Current.GetSiblings()) < 2 {
+		hasLaterSibling := len(r.GetCurrent().GetSiblings()) > 1 && !r.Swapped
+		mayBeTooLarge := err != nil && hasSiblings
+		if mustSwap || !(hasLaterSibling || mayBeTooLarge) {
 			return err
 		}
 	}

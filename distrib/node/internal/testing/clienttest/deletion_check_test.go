@@ -42,6 +42,7 @@ type operation struct {
 	kind       opKind
 	key        string // empty for a bulk deletion
 	node       uint64
+	isEventual bool   // a SET or DEL below the level linearizable
 	bit        uint64 // 0 unless the operation writes a value
 	value      uint64 // the result of opGet or opIncr; 0 for an absent key
 	start, end time.Duration
@@ -164,8 +165,16 @@ func (c *deletionChecker) possibleDeletions(read, write *operation) []*operation
 func (c *deletionChecker) isRewritten(key string, d *operation) bool {
 	return slices.ContainsFunc(c.byKey[key], func(o *operation) bool {
 		keepsValue := (o.isUpdate() && d.kind != opFlush) || (o.kind == opKeepAlive && d.kind != opDeleteTree)
-		return keepsValue && o.mayWriteDuring(d.start, d.end)
+		return (keepsValue || c.mayOutlast(o, d)) && o.mayWriteDuring(d.start, d.end)
 	})
+}
+
+// mayOutlast reports whether o is an update in doubt that the deletion d cannot cancel. A deletion
+// leaves a key alone if an eventual write has replaced its old value. That write does not cancel
+// the update either.
+func (c *deletionChecker) mayOutlast(o, d *operation) bool {
+	return o.isUpdate() && o.outcome == inDoubt &&
+		slices.ContainsFunc(c.byKey[o.key], func(w *operation) bool { return w.isEventual && w.mayWriteDuring(o.start, d.end) })
 }
 
 // TestDeletionChecker pairs each history that the checker accepts with a violation that differs
@@ -174,6 +183,7 @@ func TestDeletionChecker(t *testing.T) {
 	// An operation is "kind key start end bit value", and a suffix of the kind marks its outcome.
 	kinds := map[string]opKind{
 		"get": opGet, "set": opSet, "del": opDel, "incr": opIncr, "keep": opKeepAlive, "flush": opFlush, "prefix": opDeletePrefix, "tree": opDeleteTree,
+		"eventual-del": opDel,
 	}
 	outcomes := map[string]outcome{"": succeeded, "!": failed, "?": inDoubt}
 	check := func(text string) error {
@@ -184,6 +194,7 @@ func TestDeletionChecker(t *testing.T) {
 			require.NoError(t, err)
 			name := strings.TrimRight(kind, "!?")
 			o.kind, o.outcome, o.key = kinds[name], outcomes[kind[len(name):]], strings.Trim(o.key, "*")
+			o.isEventual = name == "eventual-del"
 			history = append(history, o)
 		}
 		_, err := checkDeletions(history)
@@ -194,6 +205,8 @@ func TestDeletionChecker(t *testing.T) {
 		{"set a 0 1 1, %s * 3 5, get a 6 7 0 1", "flush?", "flush"},
 		{"set a 0 1 1, %s * 3 5, incr a 4 5 2 3, get a 6 7 0 3", "prefix", "flush"},
 		{"set a 0 1 1, prefix * 4 5, incr a 2 %s 2 3, get a 6 7 0 3", "4", "3"},
+		{"set a 0 1 1, incr? a 3 4 2, %s a 5 6, flush * 7 8, get a 9 10 0 3", "eventual-del", "del"},
+		{"set a 0 1 1, incr? a 3 4 2, eventual-del a 2 %s, flush * 7 8, get a 9 10 0 3", "3", "2"},
 		{"keep a 0 1 1, %s * 3 5, get a 6 7 0 1", "prefix", "tree"},
 		{"%s a 0 1 1, get a 2 3 0 1", "set?", "set!"},
 		{"flush * 0 2, set a %s 4 1, get a 5 6", "2", "3"},

@@ -248,6 +248,7 @@ func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
 // execute runs an operation on one key.
 func (r *deletionRun) execute(c *redisClient, kind opKind, key string) {
 	o := r.begin(kind, key, c.node.id)
+	o.isEventual = c.level != "linearizable" && (o.kind == opSet || o.kind == opDel)
 	command := fmt.Sprint(o.kind, " ", key)
 	switch o.kind {
 	case opKeepAlive:
