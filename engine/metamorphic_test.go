@@ -46,7 +46,7 @@ func TestMetamorphic(t *testing.T) {
 
 // runHistory runs one history, and reports its failure, panic or hang.
 func runHistory(t *testing.T, seed uint64) {
-	command := fmt.Sprintf("to reproduce: go test ./engine -run 'TestMetamorphic$' -history %d -histories 1", seed)
+	command := fmt.Sprintf("to reproduce: go test ./engine -run 'TestMetamorphic$' -history %d -histories 1 -count 20", seed)
 	log := &historyLog{}
 	done := make(chan error, 1)
 	// A panic in a goroutine of the engine ends the process, and prints the inherited label.
