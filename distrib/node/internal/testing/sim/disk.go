@@ -213,6 +213,10 @@ func (p *process) noteRequest(request []byte) {
 // recovery. "run" begins the incarnations of the node and of its peers.
 var lastingEntries = []string{"run", "fence", "ceiling", "hand-off", "stale"}
 
+// unfinishedEntries has the metadata that marks a replica as incomplete. Its deletion must survive
+// a dropped tail, or the node would report a loss from which it has recovered.
+var unfinishedEntries = []string{"refill", "registers", "lost"}
+
 // checkLasting checks that a dropped tail cannot lose the lastingEntries that an event has written.
 // It runs after each event, because the node may have sent those entries to its peers.
 func (p *process) checkLasting() {
@@ -222,7 +226,7 @@ func (p *process) checkLasting() {
 	dropped := p.n.store.DropLastSync()
 	for _, name := range p.lasting {
 		if !bytes.Equal(metaOn(dropped, name), metaOn(p.n.store, name)) {
-			p.w.history.violation(p.w, "%s has used its entry %q, which a dropped tail would lose", p.n.name(), name)
+			p.w.history.violation(p.w, "%s has relied on a change of its entry %q, which a dropped tail would undo", p.n.name(), name)
 		}
 	}
 	p.lasting = nil
@@ -232,11 +236,15 @@ func (p *process) checkLasting() {
 // its ceiling when its clock steps back.
 func (p *process) noteWrite(ops []core.Op) {
 	for _, op := range ops {
-		if op.Key[0] != byte(core.SpaceMeta) || op.Delete || p.w.syncVisits == nil {
+		if op.Key[0] != byte(core.SpaceMeta) || p.w.syncVisits == nil {
 			continue
 		}
 		name := string(op.Key[1:])
-		if slices.ContainsFunc(lastingEntries, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+		mustLast := slices.ContainsFunc(lastingEntries, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+		if op.Delete {
+			mustLast = slices.Contains(unfinishedEntries, name)
+		}
+		if mustLast {
 			p.lasting = append(p.lasting, name)
 		}
 	}

@@ -105,6 +105,7 @@
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
 //   - After each crash, a disk's indexes and digests match its records or are marked as untrusted.
 //     Its stored epochs and clock ceiling are at least those that the node has used; see disk.go.
+//   - A dropped tail cannot undo the end of a rebuild or of healing.
 //   - A replica answers for a key whose record and register are intact, whatever else is damaged.
 //   - Values keep their types, and each write reports a replica's number of siblings.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
