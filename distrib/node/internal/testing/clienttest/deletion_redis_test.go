@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +41,34 @@ type redisProcess struct {
 	server   *resp.Server
 	listener *testenv.MemListener
 	flushes  resp.FlushTable
+
+	mu sync.Mutex
+	// flushEnds has the time at which the process learned of the end of each announced flush. It is
+	// zero until then.
+	flushEnds map[uint64]time.Time
+}
+
+// noteAnnouncement records an announcement that the process sends or receives.
+func (p *redisProcess) noteAnnouncement(q resp.Announcement) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	end := p.flushEnds[q.ID]
+	if q.Ended && end.IsZero() {
+		end = time.Now()
+	}
+	p.flushEnds[q.ID] = end
+}
+
+// knewOfFlushSince reports whether the process has known of an unfinished flush at or after t.
+func (p *redisProcess) knewOfFlushSince(t time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, end := range p.flushEnds {
+		if end.IsZero() || !end.Before(t) {
+			return true
+		}
+	}
+	return false
 }
 
 // startRedis starts a Redis server on each node.
@@ -54,7 +83,7 @@ func (s *simulatedCluster) startRedis() map[uint64]*redisNode {
 }
 
 func (n *redisNode) start() {
-	p := &redisProcess{listener: testenv.NewMemListener(bufconn.Listen(4 << 10))}
+	p := &redisProcess{listener: testenv.NewMemListener(bufconn.Listen(4 << 10)), flushEnds: map[uint64]time.Time{}}
 	p.server = resp.New(resp.Options{
 		Service: n.service, Cluster: n, Flushes: &p.flushes, AllowFlush: true, Memory: admission.NewBudget(service.DefaultMemory),
 		Now: func() (time.Time, error) { return n.time.Wall(), nil }, Namespaces: func() core.Namespaces { return simulatedNamespaces },
@@ -86,6 +115,7 @@ func (n *redisNode) Nodes() (self uint64, others []uint64) {
 // the receiver's timeout on arrival.
 func (n *redisNode) Send(ctx context.Context, to uint64, q resp.Announcement) (resp.Answer, error) {
 	s, peer := n.cluster, n.peers[to]
+	n.process.Load().noteAnnouncement(q)
 	if peer.announcementsRefused.Load() {
 		return resp.Answer{}, core.ErrUnreachable
 	}
@@ -96,7 +126,7 @@ func (n *redisNode) Send(ctx context.Context, to uint64, q resp.Announcement) (r
 		time.AfterFunc(simulatedHop+time.Duration(s.delay[n.id][to].Load()+peer.announcementDelay.Load()), func() {
 			ctx, cancel := context.WithTimeout(context.Background(), timeout)
 			defer cancel()
-			answer, err := resp.Announcer{Cluster: peer, Table: &peer.process.Load().flushes}.Receive(ctx, q)
+			answer, err := peer.receive(ctx, q)
 			if err == nil && !s.cut[to][n.id].Load() {
 				time.AfterFunc(simulatedHop+time.Duration(s.delay[to][n.id].Load()), func() { answers <- answer })
 			}
@@ -108,6 +138,12 @@ func (n *redisNode) Send(ctx context.Context, to uint64, q resp.Announcement) (r
 	case <-ctx.Done():
 		return resp.Answer{}, ctx.Err()
 	}
+}
+
+func (n *redisNode) receive(ctx context.Context, q resp.Announcement) (resp.Answer, error) {
+	p := n.process.Load()
+	p.noteAnnouncement(q)
+	return resp.Announcer{Cluster: n, Table: &p.flushes}.Receive(ctx, q)
 }
 
 // redisClient sends one command at a time to a node, and reconnects after a restart.

@@ -260,12 +260,16 @@ func (r *deletionRun) execute(c *redisClient, kind opKind, key string) {
 	case opExpire:
 		command += " 3600"
 	}
+	process := c.node.process.Load()
 	reply, result, err := c.do(command)
 	o.value, _ = strconv.ParseUint(reply, 10, 64) // 0 for a null
 	if c.level == "one" && result == succeeded {  // that level promises no order
 		result = inDoubt
 	}
 	r.finish(o, result, err)
+	if strings.HasPrefix(o.detail, "TRYAGAIN a flush") && !process.knewOfFlushSince(r.began.Add(o.start)) {
+		r.t.Errorf("history %d: a flush has paused an update after the node learned of its end: %v", r.seed, o)
+	}
 }
 
 func outcomeOf(err error) outcome {
