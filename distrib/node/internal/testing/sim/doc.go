@@ -113,6 +113,7 @@
 //   - While faults last, a key is served if a majority of its owners is connected and has no fault;
 //     see availability.go.
 //   - A node's incarnation increases, and only an old copy of a store is moved aside; see harm.go.
+//     A node that has lost its store does not start before a peer has answered.
 //   - The report of a forced recovery names the destroyed nodes and ranges; see report.go.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.
 //   - With reaping, every key that is dead at the end disappears from all nodes, register included.

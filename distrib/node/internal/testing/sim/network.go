@@ -153,6 +153,7 @@ func callMembership[Q, A any](ctx context.Context, p *process, addr, label strin
 
 func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, string, error) {
 	response, err := callMembership(ctx, n.p, addr, "hello", r, (*server.Server).Hello)
+	n.p.hasMetPeer = n.p.hasMetPeer || (err == nil && addr != n.p.n.addr)
 	return response, "", err
 }
 
