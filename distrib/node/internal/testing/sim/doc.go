@@ -84,7 +84,8 @@
 //     at another address, or with a wrong name.
 //   - Any fault can hit a node that is starting, rebuilding or healing. Outside a disaster, only
 //     one node at a time loses data; see harm.go. In a quarter of the seeds, faults repeat on one
-//     node while etcd or its peers are down; see repeated_faults.go.
+//     node while etcd or its peers are down, and others hit the peers of a rebuilding node; see
+//     repeated_faults.go.
 //   - An entry becomes undecodable: a record, a register, a hint, a version or a digest; see
 //     undecodable.go.
 //   - A node's disk is nearly or entirely full; see full_disk.go.

@@ -63,6 +63,7 @@ func (w *world) repeatFaults() {
 	}
 	round()
 	w.hitRecoveries(map[*node]string{})
+	w.hitSources(map[*node]recovery.ReplicaState{})
 }
 
 // injectBriefly injects a short fault, mostly of the given kinds.
@@ -90,6 +91,26 @@ func (w *world) hitRecoveries(last map[*node]string) {
 			}
 		}
 		w.hitRecoveries(last)
+	})
+}
+
+// hitSources often injects a fault into a peer of a node that has just reached another step of a
+// rebuild. Each step depends on the peers in a different way.
+func (w *world) hitSources(last map[*node]recovery.ReplicaState) {
+	w.after(w.between(time.Millisecond, 40*time.Millisecond), func() {
+		if w.loadStopped() {
+			return
+		}
+		for _, n := range w.presentNodes() {
+			if n.process == nil || n.process.Recovery.State() == last[n] {
+				continue
+			}
+			last[n] = n.process.Recovery.State()
+			if peer := w.victim(); peer != n && !last[n].Complete() && w.chance(400) {
+				w.injectAny(peer)
+			}
+		}
+		w.hitSources(last)
 	})
 }
 
