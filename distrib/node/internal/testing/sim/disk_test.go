@@ -162,5 +162,5 @@ func TestPlantedLastingEntries(t *testing.T) {
 
 	s.a.space = ampleSpace
 	p.execute(func() { mustNot(disk.Apply([]core.Op{fence}, core.SyncNow)) })
-	require.Contains(t, strings.Join(s.history.violations, "\n"), "which a dropped tail would lose")
+	require.Contains(t, strings.Join(s.history.violations, "\n"), "which a dropped tail would undo")
 }
