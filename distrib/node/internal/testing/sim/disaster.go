@@ -135,7 +135,7 @@ func (w *world) checkSurvivors(want map[string]core.Record) {
 // timeout, the operator forces another recovery.
 func (w *world) awaitRecovery(ctx context.Context, p *process) error {
 	if w.remedies.mustForce {
-		return fmt.Errorf("the recovery has not begun: %w", w.remedies.lastFailure)
+		return fmt.Errorf("the recovery has not begun; last failure: %v", w.remedies.lastFailure)
 	}
 	for end := w.now + recoveryTimeout; ; {
 		waiting := must(p.Progress(ctx, &api.RecoveryProgressRequest{})).Waiting

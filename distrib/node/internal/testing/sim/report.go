@@ -58,7 +58,13 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 		}
 	}
 	for _, g := range w.meta.recovered.Segments() {
-		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool { return g.First.Hi <= a.First && a.Last <= g.Last.Hi })
+		var owners []string // adjacent segments can share the high bits of a token, so those do not suffice
+		for _, id := range g.Nodes {
+			owners = append(owners, w.nodes[id-1].name())
+		}
+		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool {
+			return g.First.Hi <= a.First && a.Last <= g.Last.Hi && slices.Equal(a.Owners, owners)
+		})
 		destroyed, harmed := 0, 0
 		var intact []string
 		for _, id := range g.Nodes {
@@ -79,7 +85,7 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 				len(r.Ranges), g.Nodes, destroyed, harmed, r.Ranges[max(i, 0):i+1])
 			return
 		case i >= 0 && slices.ContainsFunc(intact, func(name string) bool { return !slices.Contains(r.Ranges[i].Survivors, name) }):
-			w.history.violation(w, "a forced recovery reports the survivors %v for a range that %v have", r.Ranges[i].Survivors, intact)
+			w.history.violation(w, "a forced recovery reports the range %v, but %v are intact owners", r.Ranges[i], intact)
 			return
 		}
 	}
