@@ -475,7 +475,8 @@ func (db *DB) manifestState() (s manifestState, err error) {
 }
 
 // manifestChanged reports whether a writer has changed the manifest since this database was opened
-// read-only. If so, the writer may have removed data that this DB still refers to.
+// read-only. If so, the writer may have removed data that this DB still refers to. It also returns
+// true after an I/O error, so a caller that blames the writer must use superseded instead.
 func (db *DB) manifestChanged() bool {
 	return db.readOnly && db.superseded() != nil
 }

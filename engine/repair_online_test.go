@@ -328,3 +328,27 @@ func TestRepairFilesIgnoresTableInValue(t *testing.T) {
 	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
 	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context())))
 }
+
+// A reader checks the manifest to distinguish a damaged value from one that a writer has reclaimed.
+// If that check fails, the reader must return the I/O error.
+func TestReaderOfDamagedValueReturnsIOError(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	opts := small(fault)
+	opts.MinBlobSize = 1
+	opts.Compression = engine.NoCompression
+	db := open(t, "db", opts)
+	require.NoError(t, db.Put([]byte("k"), make([]byte, 70_000), nil))
+	require.NoError(t, errors.Join(db.Flush(), db.Close()))
+	name := path.Base(filesLike(t, mem, "db", "*.blob")[0])
+	flipByte(t, mem, name, func(size int64) int64 { return size / 2 })
+	reader, err := engine.OpenReadOnly("db", opts)
+	require.NoError(t, err)
+	defer reader.Close()
+
+	fault.Add(vfs.Rule{Forever: true, Err: vfs.ErrInjected, Match: func(_ vfs.Op, name string) bool {
+		return strings.HasSuffix(name, "CURRENT")
+	}})
+	require.ErrorIs(t, second(reader.Get([]byte("k"))), vfs.ErrInjected)
+	require.ErrorIs(t, reader.Verify(t.Context()), vfs.ErrInjected)
+}

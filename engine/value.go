@@ -120,9 +120,15 @@ func (f *Family) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) e
 	if err != nil {
 		return db.readError(err)
 	}
-	if err = classify(read(r, idx)); errors.Is(err, ErrCorruption) && db.manifestChanged() {
-		return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v",
-			quoteKey(key), db.dir, err)
+	err = classify(read(r, idx))
+	if errors.Is(err, ErrCorruption) && db.readOnly {
+		switch cause := db.superseded(); {
+		case errors.Is(cause, errSuperseded):
+			return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v",
+				quoteKey(key), db.dir, err)
+		case cause != nil:
+			return fmt.Errorf("key %s: %v: check whether a writer has reclaimed the value: %w", quoteKey(key), err, cause)
+		}
 	}
 	return db.readError(err)
 }

@@ -344,8 +344,10 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 			dead.Union(l.Complement(r.End()))
 		}
 		err = db.tables.verifyRecords(v.ctx, version, num, r, dead)
-		if _, damaged := corrupt.As(err); damaged && compaction.ShouldPunchHoles(version.Blobs[num]) && db.manifestChanged() {
-			return fmt.Errorf("%v: %w", err, errSuperseded) // the writer may have punched holes
+		if _, damaged := corrupt.As(err); damaged && compaction.ShouldPunchHoles(version.Blobs[num]) && db.readOnly {
+			if cause := db.superseded(); cause != nil { // a writer may have punched holes
+				return fmt.Errorf("%v: %w", err, cause)
+			}
 		}
 		v.report.Blobs++
 		v.report.Bytes += int64(version.Blobs[num].Bytes)
