@@ -94,20 +94,21 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		if err != nil {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
-		before := db.dirFingerprint()
+		before, beforeErr := db.dirFingerprint()
 		err = db.openReadOnly()
 		if err = cmp.Or(db.panicked.err(), err); err == nil {
 			db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 			return db, nil
 		}
-		after := db.dirFingerprint()
+		after, afterErr := db.dirFingerprint()
 		db.abortOpen()
 		// A concurrent writer can make the database look corrupt, by replacing or truncating files
 		// or by editing the manifest after it was read. Retry if the directory has changed. Appends
 		// to a preallocated WAL do not show there, so corruption must also be seen twice.
 		err = classify(err)
 		confirmed := !errors.Is(err, ErrCorruption) || err.Error() == previous
-		if attempt == maxReadOnlyAttempts || (confirmed && slices.Equal(before, after)) {
+		unchanged := beforeErr == nil && afterErr == nil && slices.Equal(before, after)
+		if attempt == maxReadOnlyAttempts || (confirmed && unchanged) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
 		previous = err.Error()
@@ -115,9 +116,12 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 }
 
 // dirFingerprint returns the names of the files in the directory, with the sizes of those that
-// grow appended. It ignores errors, which openReadOnly reports.
-func (db *DB) dirFingerprint() []string {
-	names, _ := db.fs.List(db.dir)
+// grow appended. It omits a size that it cannot read.
+func (db *DB) dirFingerprint() ([]string, error) {
+	names, err := db.fs.List(db.dir)
+	if err != nil {
+		return nil, err
+	}
 	for i, n := range names {
 		if t, num, ok := filename.Parse(n); ok && (t == filename.Manifest || t == filename.Log || t == filename.Options) {
 			if info, err := db.fs.Stat(filename.Path(db.dir, t, num)); err == nil {
@@ -125,7 +129,7 @@ func (db *DB) dirFingerprint() []string {
 			}
 		}
 	}
-	return names
+	return names, nil
 }
 
 // maxReadOnlyAttempts limits the attempts of OpenReadOnly and CheckWith while a writer keeps
