@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -55,6 +56,15 @@ func (g *generator) partOfFile() []byte {
 	part := append([]byte{}, data[max(start, end-20_000):end]...)
 	g.fileParts = append(g.fileParts, part)
 	return part
+}
+
+// foreignLogRecords returns WAL records as another database could have written them. Unlike the
+// results of partOfFile, they include the numbers of this database's future segments.
+func (g *generator) foreignLogRecords() (records []byte) {
+	for num := range pick[uint32](g.rng, 50, 500) {
+		records = record.AppendFragment(records, num, true, true, true, nil)
+	}
+	return records
 }
 
 // findFilePart returns a file that holds a recent result of partOfFile, and its offset there.
@@ -118,6 +128,9 @@ func (g *generator) damageOpen() {
 	g.retryWithoutFaults(func() {
 		if g.oneIn(2) {
 			g.call("Flush", s.db.Flush)
+		}
+		for range pick(g.rng, 0, 0, 2, 6) { // a read caches the result of many operands
+			g.overwrite()
 		}
 		g.checkContents() // fills the caches, which the repair must not leave stale
 	})

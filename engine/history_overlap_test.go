@@ -329,6 +329,17 @@ func (g *generator) observe(w *concurrentWrite) {
 	w.mayApply(now)
 }
 
+// contend is a step that writes or deletes the key of a concurrent write. A random step rarely
+// affects that key.
+func (g *generator) contend(other modelWrite) {
+	f := other.family
+	if slices.Contains(g.families, f) {
+		fromKey := newDeleteRange(modelRange{family: f, lo: other.key})
+		g.try(func() { g.write(pick(g.rng, g.newWrite(f, other.key), fromKey)) })
+	}
+	g.subject.disk.stepDone()
+}
+
 // writeConcurrently lets the second client write while the writer continues. The write must take
 // effect at one point between the writer's steps, or not at all if it fails.
 func (g *generator) writeConcurrently() {
@@ -336,12 +347,17 @@ func (g *generator) writeConcurrently() {
 	w, first, start := g.newConcurrentWrite(), len(g.attempted), time.Now()
 	w.needed, w.unapplied = familiesOf(w.effect), true
 	w.mayApply(g.timeline[g.current])
+	contends := g.oneIn(3)
 	err := g.overlap(w.name, blind, func() {
 		if w.filled != nil {
 			<-w.filled
 		}
 		from := len(g.timeline)
-		g.step()
+		if contends && g.oneIn(2) {
+			g.contend(pick(g.rng, w.writes...))
+		} else {
+			g.step()
+		}
 		for _, m := range g.timeline[from:] {
 			if !m.inDoubt {
 				w.follow(m)

@@ -62,6 +62,9 @@ func (g *generator) openBounds(f *modelFamily, oneIn int) modelRange {
 // value returns a value whose size is one of sizes. Half of the values are compressible.
 func (g *generator) value(sizes ...int) []byte {
 	if sizes == nil {
+		if g.ownBytes && g.oneIn(10) {
+			return g.foreignLogRecords()
+		}
 		if g.ownBytes && g.oneIn(2) {
 			return g.partOfFile()
 		}
@@ -168,10 +171,14 @@ func (g *generator) merge() {
 	g.write(g.newMerge(f, g.key(f), 0, 1, 8, 8, 20, 20, 200, 5000))
 }
 
-// overwrite gives one key many versions or operands.
+// overwrite gives one key many versions or operands. It favors keys that already have a value.
 func (g *generator) overwrite() {
 	f, mergePercent := g.family(), pick(g.rng, 0, 90, 100)
-	k, writes := g.key(f), make([]modelWrite, 10+g.rng.IntN(60))
+	k := g.key(f)
+	if live := g.state.live(modelRange{family: f}, g.now); len(live) > 0 && !g.oneIn(4) {
+		k = pick(g.rng, live...).key
+	}
+	writes := make([]modelWrite, 10+g.rng.IntN(60))
 	for i := range writes {
 		if g.rng.IntN(100) < mergePercent {
 			writes[i] = g.newMerge(f, k, 8, 150)
