@@ -20,7 +20,11 @@ type keyRange struct {
 }
 
 func rangeOf(t *manifest.Table) keyRange {
-	return keyRange{order: t.Order, lo: t.Smallest.User, hi: t.Largest.User, hiExclusive: t.Largest.IsExclusiveBound()}
+	lo := t.Smallest.User
+	if lo == nil { // a nil bound is open, but a comparator may sort other keys before the empty one
+		lo = []byte{}
+	}
+	return keyRange{order: t.Order, lo: lo, hi: t.Largest.User, hiExclusive: t.Largest.IsExclusiveBound()}
 }
 
 // userRange returns the inclusive range [lo, hi]. A nil bound means that the side is unbounded.
