@@ -44,7 +44,6 @@ func TestPlantedReport(t *testing.T) {
 		s.meta.recovered = s.meta.view.ReadRing()
 		token := ring.TokenOf(s.key).Hi
 		affected := &api.AffectedRange{First: token, Last: token, Corrupt: []string{s.a.name(), s.b.name()}, Survivors: []string{s.c.name()}}
-		affected.Owners = []string{s.a.name(), s.b.name(), s.c.name()}
 		s.checkReport(&api.RecoverResponse{Ranges: []*api.AffectedRange{affected}}, nil, nil)
 		require.Equal(t, isGarbled, len(s.history.violations) == 0, s.history.violations)
 	}

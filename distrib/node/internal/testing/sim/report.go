@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
 // forceRecovery simulates kvctl cluster recover, and checks its report. It does not wait for the
@@ -58,13 +59,7 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 		}
 	}
 	for _, g := range w.meta.recovered.Segments() {
-		var owners []string // adjacent segments can share the high bits of a token, so those do not suffice
-		for _, id := range g.Nodes {
-			owners = append(owners, w.nodes[id-1].name())
-		}
-		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool {
-			return g.First.Hi <= a.First && a.Last <= g.Last.Hi && slices.Equal(a.Owners, owners)
-		})
+		i := slices.IndexFunc(r.Ranges, func(a *api.AffectedRange) bool { return w.isPartOf(a, g) })
 		destroyed, harmed := 0, 0
 		var intact []string
 		for _, id := range g.Nodes {
@@ -89,4 +84,14 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 			return
 		}
 	}
+}
+
+// isPartOf reports whether a reported range lies in the segment g. A range has only the high bits
+// of its tokens, which adjacent segments can share. On such a boundary, the owners decide.
+func (w *world) isPartOf(a *api.AffectedRange, g ring.Segment) bool {
+	if a.First < g.First.Hi || a.Last > g.Last.Hi {
+		return false
+	}
+	isOnBoundary := a.Last == g.First.Hi || a.First == g.Last.Hi
+	return !isOnBoundary || slices.EqualFunc(a.Owners, g.Nodes, func(name string, id uint64) bool { return name == w.nodes[id-1].name() })
 }
