@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -223,6 +224,9 @@ func TestKeyRange(t *testing.T) {
 	require.Equal(t, "[a..d)", r("b", "c", false).union(r("a", "d", true)).String())
 	require.Equal(t, "[a..d]", r("a", "d", true).union(r("b", "d", false)).String())
 	require.Equal(t, "[a..)", r("a", "d", true).union(userRange(nil, []byte("b"), nil)).String())
+
+	fromEmptyKey := rangeOf(&manifest.Table{Order: ikey.Reverse}) // this order puts the empty key last
+	require.False(t, fromEmptyKey.overlaps(userRange(ikey.Reverse, []byte("b"), []byte("a"))))
 }
 
 // TestCleanCut uses a level in which user keys span several tables, as RocksDB can produce.
