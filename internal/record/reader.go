@@ -224,9 +224,11 @@ func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started
 }
 
 // endsInside reports whether the invalid fragment f is the start of an interrupted append. That
-// applies only to the legacy format, because the WAL's recyclable fragments do not cross pages.
+// applies only to the legacy format, because the WAL's recyclable fragments do not cross pages. An
+// intact fragment must have shown that format, because random bytes can resemble such a header.
 func (r *Reader) endsInside(f fragment) bool {
-	if r.sawRecyclable || f.recyclable() || len(r.block) == BlockSize || len(r.block)%pageSize != 0 {
+	isLegacy := r.extent > 0 && !r.sawRecyclable && !f.recyclable()
+	if !isLegacy || !f.partOfRecord() || len(r.block) == BlockSize || len(r.block)%pageSize != 0 {
 		return false
 	}
 	b := r.block[r.pos:]

@@ -429,3 +429,15 @@ func TestFlippedBitIsNeverUnfinished(t *testing.T) {
 		require.False(t, isUnfinished(damaged), "bit %d", bit)
 	}
 }
+
+// Random bytes often read as the header of a fragment that extends beyond a short file.
+func TestGarbageIsNotUnfinished(t *testing.T) {
+	file := make([]byte, pageSize)
+	for seed := range 256 {
+		_, _ = rand.NewChaCha8([32]byte{byte(seed)}).Read(file[:512]) // never fails
+		file[6] = byte(seed)                                          // the type
+		_, err := NewLogReader(bytes.NewReader(file), "f", 7).Next()
+		torn, ok := errors.AsType[*TornError](err)
+		require.True(t, ok && !torn.Unfinished, "seed %d: %v", seed, err)
+	}
+}
