@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -249,6 +250,17 @@ func TestInterruptedRepairOfFamilies(t *testing.T) {
 
 // TestDamagedOptionsFile flips each byte of the OPTIONS file. After a repair, the families must
 // have either their merge operators or none.
+// Without its first line, the engine's OPTIONS file resembles one from RocksDB.
+func TestDamagedOptionsFileIsNotForeign(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	require.NoError(t, x.db.Close())
+	name := filesLike(t, x.mem, "db", "OPTIONS-*")[0]
+	operator := bytes.LastIndex(contentsOf(t, x.mem, name), []byte(" merge_operator="))
+	fileDamage{name, 0, 1}.apply(t, x.mem)
+	fileDamage{name, int64(operator) + 1, 1}.apply(t, x.mem)
+	requireIntactOrCorrupt(t, customOptions(x.mem), "db", x.want, operator)
+}
+
 func TestDamagedOptionsFile(t *testing.T) {
 	x := newFamilyFixture(t, nil)
 	require.NoError(t, x.db.Close())

@@ -67,6 +67,7 @@ func (s *optionsFiles) loadForeign(dir *directory, kept *optionsFile) (*optionsF
 			return nil, err
 		case o.own && o.damage == nil && (!kept.own || kept.damage != nil):
 			kept = o
+		case o.nextFile() > 0: // the engine has written the file, even if its checksum line is damaged
 		case !o.own && o.family(DefaultFamily) != nil && num >= kept.nextFile():
 			s.foreign = append(s.foreign, o)
 		}
