@@ -92,6 +92,8 @@ type Server struct {
 	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
 	recovering   atomic.Bool // Recover is running
 
+	unadoptedEpoch atomic.Uint64 // of the last topology that setView has failed to store
+
 	stored      recovery.StoredState
 	justJoined  bool  // this start added the node to the topology
 	founder     bool  // see IsFounder
@@ -301,7 +303,7 @@ func (s *Server) connectComponents() (err error) {
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
 		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: s.busy,
-		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.Repairer.SalvageKeys, AcceptDelegation: s.Repairer.AcceptDelegation,
+		StartForwarded: s.startForwarded, SalvageKeys: s.Repairer.SalvageKeys, AcceptDelegation: s.Repairer.AcceptDelegation,
 		Restoring: func() bool { return s.topology().Restoring() != nil }, AwaitedOwners: s.Repairer.AwaitedOwners,
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{

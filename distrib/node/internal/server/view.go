@@ -3,10 +3,12 @@ package server
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
@@ -134,6 +136,7 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 	_ = s.opts.Metadata.Save(t) // a full disk must not keep the node behind; the next call retries
 	if s.started.Load() {
 		if err := s.Rebalancer.Adopt(t); err != nil {
+			s.unadoptedEpoch.Store(t.Epoch)
 			return err
 		}
 		_ = s.checkRemoved(t) // a running node only stops serving
@@ -147,6 +150,17 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 			return nil
 		}
 	}
+}
+
+// startForwarded executes a peer's linearizable operation, unless this node has failed to adopt a
+// later topology, for example on a full disk. Its ballots would then lose to every ballot of that
+// epoch, and the operation would time out here although another owner can execute it.
+func (s *Server) startForwarded(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	if epoch := s.unadoptedEpoch.Load(); epoch > s.epoch() {
+		done(nil, fmt.Errorf("node %s has failed to store topology epoch %d: %w", s.opts.Self.Name, epoch, core.ErrRefused))
+		return
+	}
+	s.Linear.StartForwarded(deadline, key, operation, done)
 }
 
 // adoptVersion checks that this release supports the cluster version of t, and records it.
