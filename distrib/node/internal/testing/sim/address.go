@@ -44,3 +44,12 @@ func (p *process) knowsAddr(id uint64) bool {
 	addr, _ := p.AddrOf(id)
 	return addr == p.w.nodes[id-1].addr
 }
+
+// needsNewJoin reports whether p is looking for its cluster, although all nodes in its join list
+// have moved. The runbook tells the operator to update that list.
+func (p *process) needsNewJoin() bool {
+	isPeer := func(addr string) bool {
+		return p.w.hosts[addr] != nil && p.w.hosts[addr] != p.n && !p.w.hosts[addr].left
+	}
+	return p.View() == nil && len(p.join) > 0 && !slices.ContainsFunc(p.join, isPeer)
+}

@@ -1,12 +1,14 @@
 package sim
 
 import (
+	"math"
 	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/check"
 )
@@ -232,9 +234,16 @@ func (n *node) awaitsOtherOwner() bool {
 	}
 	canCompare := func(id uint64) bool {
 		o := w.nodes[id-1]
-		return o != n && o.process != nil && n.reaches(o)
+		return o != n && o.process != nil && n.reaches(o) && !o.hasLostAllKeys()
 	}
 	return slices.ContainsFunc(p.ReadRing().SegmentsOf(n.id), func(g ring.Segment) bool { return !slices.ContainsFunc(g.Nodes, canCompare) })
+}
+
+// hasLostAllKeys reports whether a running node has quarantined its whole store. Its replica then
+// serves nothing, as if the node were down.
+func (n *node) hasLostAllKeys() bool {
+	lost := n.process.Store().(*damage.Guard).Lost()
+	return n.harm()&corrupted != 0 && slices.Contains(lost.Tokens(), ring.Span{Last: math.MaxUint64})
 }
 
 // holdsFaults reports whether a slow trial keeps faults from beginning and ending (step 3).

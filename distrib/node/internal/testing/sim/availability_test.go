@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
@@ -21,6 +22,11 @@ func TestPlantedOutages(t *testing.T) {
 		return slices.DeleteFunc(slices.Clone(s.nodes), func(n *node) bool { return slices.Contains(s.owners(s.key), n) })
 	}
 	leave := func(s *script, n *node) { s.commit(topology.Change{Kind: topology.Leave, Node: n.name()}) }
+	quarantine := func(s *script, n *node, r damage.KeyRange) {
+		s.corruptRange(n, r)
+		mustNot(n.process.Store().(*damage.Guard).Quarantine(s.t.Context(), func() error { return nil }))
+		n.space = noSpace // prevents healing
+	}
 	for _, test := range []struct {
 		name, want string
 		sync       core.Sync
@@ -40,6 +46,15 @@ func TestPlantedOutages(t *testing.T) {
 			s.injectFor(crash, s.b, time.Second)
 		}},
 		{"crash leaves each range another owner", served, core.SyncSoon, func(s *script) { s.injectFor(crash, s.b, time.Second) }},
+		{"that owner has lost all keys", excused, core.SyncSoon, func(s *script) {
+			quarantine(s, others(s)[0], damage.KeyRange{})
+			s.injectFor(crash, s.b, time.Second)
+		}},
+		{"that owner has lost some keys", served, core.SyncSoon, func(s *script) {
+			lower, upper := core.TokenBounds(core.DataPrefix(), 0, 1<<63)
+			quarantine(s, others(s)[0], damage.KeyRange{Lower: lower, Upper: upper})
+			s.injectFor(crash, s.b, time.Second)
+		}},
 		{"half of the clocks are wrong", excused, core.SyncNow, func(s *script) {
 			for _, n := range others(s) {
 				n.setClockOffset(time.Hour)
@@ -60,7 +75,7 @@ func TestPlantedOutages(t *testing.T) {
 		{"disk has hung until recently", served, core.SyncNow, func(s *script) { s.b.hungUntil = s.now + 4*time.Second }},
 		{"coordinator is leaving", excused, core.SyncNow, func(s *script) { leave(s, s.a) }},
 		{"another owner is leaving", served, core.SyncNow, func(s *script) { leave(s, s.b) }},
-		{"its successor is down", excused, core.SyncNow, func(s *script) {
+		{"the successor of a leaving owner is down", excused, core.SyncNow, func(s *script) {
 			leave(s, s.b)
 			s.injectFor(crash, s.owners(s.key)[numOwners], forever)
 		}},
@@ -95,4 +110,21 @@ func TestDriverSharesItsEpoch(t *testing.T) {
 	s.until("the change begins", func() bool { return s.meta.topology.Change != nil })
 	s.until("the change ends", func() bool { return s.meta.topology.Change == nil })
 	s.until("a peer has the last epoch", func() bool { return s.c.process.View().Topology.Epoch == s.meta.topology.Epoch })
+}
+
+// TestFirstOwnerCannotStoreEpoch checks that the other owners execute the linearizable operations
+// of a key whose first owner has no space for a new topology.
+func TestFirstOwnerCannotStoreEpoch(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.modes[string(s.key)] = linearOnly
+	s.a.space = noSpace
+	next := *s.meta.topology
+	next.Epoch++
+	s.publish(&next)
+	s.run(s.now + time.Second)
+	s.startTrial(s.addClient(), s.key, s.b, func() {})
+	s.awaitTrial()
+	require.Empty(t, s.history.violations)
+	require.NotZero(t, s.coverage[Situation{"availability", "served"}])
+	require.Zero(t, s.coverage[Situation{"availability", "served after the faults were held"}])
 }

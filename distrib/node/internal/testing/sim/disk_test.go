@@ -37,18 +37,19 @@ func TestPlantedDisks(t *testing.T) {
 		excuse func(n *node)
 		want   string
 	}{
-		"ceiling": {lowerCeiling, func(n *node) { n.w.resumedFarAhead = true }, "has used"},
-		"recheck": {skipRecheck, func(n *node) { n.process.impaired = true }, "before checking its versions"},
+		"ceiling":                 {lowerCeiling, func(n *node) { n.w.resumedFarAhead = true }, "has used"},
+		"recheck":                 {skipRecheck, func(n *node) { n.process.impaired = true }, "before checking its versions"},
+		"recheck without digests": {skipRecheck, func(n *node) { n.w.digestLeafBytes = 0 }, "before checking its versions"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t, core.SyncNow)
-			s.syncVisits = map[string]int{}
+			s.syncVisits, s.digestLeafBytes = map[string]int{}, 1
 			c.excuse(s.a)
 			c.plant(s.a)
 			s.crashNode(s.a, 0, forever)
 			require.Empty(t, s.history.violations)
 
-			s.resumedFarAhead = false
+			s.resumedFarAhead, s.digestLeafBytes = false, 1
 			c.plant(s.b)
 			s.crashNode(s.b, 0, forever)
 			require.Contains(t, strings.Join(s.history.violations, "\n"), c.want)

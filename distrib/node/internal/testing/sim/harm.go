@@ -189,7 +189,7 @@ func (p *process) checkStart() {
 	if self.Name != n.name() || self.ID != n.id {
 		p.w.history.violation(p.w, "%s has started as node %d with the name %s", n.name(), self.ID, self.Name)
 	}
-	// Its own clock may be right, but the node cannot know that. A disaster may leave it no peer.
+	// The node's clock may be right, but the node cannot know that. A disaster may leave no peer.
 	if p.Decision.Lost && !p.hasMetPeer && p.w.disaster == nil {
 		p.w.history.violation(p.w, "%s has started without its store, and without reading another clock", n.name())
 	}

@@ -48,3 +48,31 @@ func TestPlantedReport(t *testing.T) {
 		require.Equal(t, isGarbled, len(s.history.violations) == 0, s.history.violations)
 	}
 }
+
+// TestPlantedEmptiedNode checks that a report may call an unharmed node emptied only before its
+// first start has finished.
+func TestPlantedEmptiedNode(t *testing.T) {
+	for _, lastIncarnation := range []uint64{0, 1} {
+		s := newScript(t, core.SyncNow)
+		s.meta.recovered = s.meta.view.ReadRing()
+		before := map[*node]faultRecord{s.a: {harms: unbuilt, used: lastIncarnation}}
+		s.checkReport(&api.RecoverResponse{Emptied: []string{s.a.name()}}, nil, before)
+		require.Equal(t, lastIncarnation == 0, len(s.history.violations) == 0, s.history.violations)
+	}
+}
+
+// TestPlantedBoundary checks that a reported range on a boundary needs the owners of one segment.
+func TestPlantedBoundary(t *testing.T) {
+	for _, owners := range []int{numOwners, numOwners - 1} {
+		s := newScript(t, core.SyncNow)
+		s.meta.recovered = s.meta.view.ReadRing()
+		g, before := s.meta.recovered.Segments()[0], map[*node]faultRecord{}
+		affected := &api.AffectedRange{First: g.Last.Hi, Last: g.Last.Hi}
+		for _, id := range g.Nodes[:owners] {
+			affected.Owners = append(affected.Owners, s.nodes[id-1].name())
+			before[s.nodes[id-1]] = faultRecord{harms: corrupted}
+		}
+		s.checkReport(&api.RecoverResponse{Ranges: []*api.AffectedRange{affected}}, nil, before)
+		require.Equal(t, owners == numOwners, len(s.history.violations) == 0, s.history.violations)
+	}
+}

@@ -54,8 +54,15 @@ func (w *world) checkReport(r *api.RecoverResponse, lost []string, before map[*n
 		w.history.violation(w, "a forced recovery reports %v as removed, but %v are lost", r.Removed, lost)
 	}
 	for _, n := range w.presentNodes() {
-		if named := slices.Contains(r.Emptied, n.name()); (isEmptied(n) && !named) || (named && before[n].harms&(lostStore|corrupted) == 0) {
+		// Before its first start has finished, a node cannot tell that it has never had a store.
+		mayBeEmpty := before[n].harms&(lostStore|corrupted) != 0 || before[n].used == 0
+		if named := slices.Contains(r.Emptied, n.name()); (isEmptied(n) && !named) || (named && !mayBeEmpty) {
 			w.history.violation(w, "a forced recovery reports %v as emptied, which is wrong about %s", r.Emptied, n.name())
+		}
+	}
+	for _, a := range r.Ranges {
+		if !slices.ContainsFunc(w.meta.recovered.Segments(), func(g ring.Segment) bool { return w.isPartOf(a, g) }) {
+			w.history.violation(w, "a forced recovery reports the range %v, which is part of no segment", a)
 		}
 	}
 	for _, g := range w.meta.recovered.Segments() {
