@@ -352,3 +352,19 @@ func TestReaderOfDamagedValueReturnsIOError(t *testing.T) {
 	require.ErrorIs(t, second(reader.Get([]byte("k"))), vfs.ErrInjected)
 	require.ErrorIs(t, reader.Verify(t.Context()), vfs.ErrInjected)
 }
+
+// No checksum covers the sequence number in an ingested table.
+func TestRepairFilesRestoresIngestedSeq(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	defer db.Close()
+	db.PauseCompactions()
+	put(t, db, "a=1")
+	require.NoError(t, db.Ingest(makeTable(t, fs, "in.sst", "a=2")))
+	name := slices.Max(filesLike(t, fs, "db", "*.sst"))
+	stamp := strings.Index(string(contentsOf(t, fs, name)), "global_seqno") + len("global_seqno")
+	fileDamage{name, int64(stamp) + 5, 1}.apply(t, fs)
+	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
+	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), db.Close()))
+	requireStored(t, "db", fs, "a=2")
+}

@@ -79,8 +79,14 @@ func takePlace(t, old *manifest.Table) {
 // readableEntries returns the entries for the replacement of t, and reports the others.
 func (r *repairer) readableEntries(t *repairTable, s *sstable.Salvaged) (iterator.Iterator, rangedel.List) {
 	r.reportGaps(t, s)
-	// The entries of an ingested table take their sequence number from the manifest.
-	seqOf := func(seq uint64) uint64 { return max(seq, t.SmallestSeq) }
+	// The entries of an ingested table take their sequence number from the manifest. The table may
+	// lack that number, and no checksum covers it there.
+	seqOf := func(seq uint64) uint64 {
+		if s.Properties.ExternalVersion > 0 && t.SmallestSeq == t.LargestSeq {
+			return t.LargestSeq
+		}
+		return max(seq, t.SmallestSeq)
+	}
 	rangeDels := s.RangeDels.TruncateToBounds(t.Order, t.Smallest, t.Largest)
 	for i := range rangeDels {
 		rangeDels[i].Seq = seqOf(rangeDels[i].Seq)
