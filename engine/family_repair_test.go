@@ -250,17 +250,6 @@ func TestInterruptedRepairOfFamilies(t *testing.T) {
 
 // TestDamagedOptionsFile flips each byte of the OPTIONS file. After a repair, the families must
 // have either their merge operators or none.
-// Without its first line, the engine's OPTIONS file resembles one from RocksDB.
-func TestDamagedOptionsFileIsNotForeign(t *testing.T) {
-	x := newFamilyFixture(t, nil)
-	require.NoError(t, x.db.Close())
-	name := filesLike(t, x.mem, "db", "OPTIONS-*")[0]
-	operator := bytes.LastIndex(contentsOf(t, x.mem, name), []byte(" merge_operator="))
-	fileDamage{name, 0, 1}.apply(t, x.mem)
-	fileDamage{name, int64(operator) + 1, 1}.apply(t, x.mem)
-	requireIntactOrCorrupt(t, customOptions(x.mem), "db", x.want, operator)
-}
-
 func TestDamagedOptionsFile(t *testing.T) {
 	x := newFamilyFixture(t, nil)
 	require.NoError(t, x.db.Close())
@@ -427,6 +416,17 @@ func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 			requireStored(t, "db", fs, "a=1")
 		}
 	}
+}
+
+// Without its first line, the engine's OPTIONS file resembles one from RocksDB.
+func TestDamagedOptionsFileIsNotForeign(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	require.NoError(t, x.db.Close())
+	name := filesLike(t, x.mem, "db", "OPTIONS-*")[0]
+	operator := bytes.LastIndex(contentsOf(t, x.mem, name), []byte(" merge_operator="))
+	fileDamage{name, 0, 1}.apply(t, x.mem)
+	fileDamage{name, int64(operator) + 1, 1}.apply(t, x.mem)
+	requireIntactOrCorrupt(t, customOptions(x.mem), "db", x.want, operator)
 }
 
 // An open iterator keeps the tables of a dropped family on disk.

@@ -119,7 +119,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 // grow appended. It omits a size that it cannot read.
 func (db *DB) dirFingerprint() ([]string, error) {
 	names, err := db.fs.List(db.dir)
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for i, n := range names {

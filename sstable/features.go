@@ -87,11 +87,14 @@ func unsupported(file, format string, args ...any) error {
 // as an unsupported feature.
 type ComparatorError struct {
 	Properties Properties // of the table
-	error
+	Err        error      // names the file and the comparator
 }
 
-// Unwrap returns the error that names the file and the comparator.
-func (e *ComparatorError) Unwrap() error { return e.error }
+// Error returns the message of e.Err.
+func (e *ComparatorError) Error() string { return e.Err.Error() }
+
+// Unwrap returns e.Err.
+func (e *ComparatorError) Unwrap() error { return e.Err }
 
 func unknownComparator(file string, p Properties) error {
 	return &ComparatorError{p, unsupported(file, "comparator %s", p.Comparator)}
