@@ -68,7 +68,8 @@ type ReadOptions struct {
 	// stored, so the get performs no read repair and ignores Repair.
 	OmitValues bool
 
-	fromFirstReplica bool // see preferFirstReplica
+	fromFirstReplica bool   // see preferFirstReplica
+	avoid            uint64 // an owner that the get leaves out if the others suffice, or 0
 }
 
 // ReadResult is the result of a successful get. Concurrent gets may share it, so the caller must
@@ -131,8 +132,12 @@ func (c *Coordinator) startGet(ctx context.Context, key []byte, o ReadOptions, d
 		// A cache hit is not worth an additional round trip, or the transfer of a large value.
 		c.preferFirstReplica(nodes, view.ReadRing(), token, need == 1 || o.MaxBytes > peerstats.MaxSampleBytes)
 	}
+	acceptors := acceptorQuery(need, len(nodes.owners))
+	if o.avoid != 0 && nodes.reachable > need {
+		nodes = nodes.without([]uint64{o.avoid})
+	}
 	g := c.newGet(ctx, key, nodes, need)
-	g.state.acceptors = acceptorQuery(need, len(nodes.owners))
+	g.state.acceptors = acceptors
 	g.maxBytes = o.MaxBytes
 	g.omitValues = o.OmitValues
 	if o.Repair && !o.OmitValues {

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
 
 // ScanOptions configures a scan. The zero value scans the whole ring.
@@ -162,9 +163,7 @@ func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func
 	for i, e := range entries {
 		repair := e.differs && s.opts.Repair != nil && s.opts.Repair(e.record)
 		if repair || e.latest.missingFrom(e.record) {
-			got, err := s.awaitRecord(ctx, e.key, func(done func(*ReadResult, error)) func(error) {
-				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, Repair: repair, MaxBytes: s.recordBytes}, done)
-			})
+			got, err := s.readAgain(ctx, e.key, repair)
 			var large *core.WithheldError
 			if errors.As(err, &large) && s.recordBytes > 0 && large.Bytes > s.recordBytes {
 				s.withheld = large.Bytes
@@ -191,6 +190,23 @@ func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func
 		}
 	}
 	return len(entries), nil
+}
+
+// readAgain gets one key of a page. If a full replica refuses the repair, readAgain repairs a
+// quorum of the other replicas instead, so that a bulk deletion can free that disk.
+func (s *scanner) readAgain(ctx context.Context, key []byte, repair bool) (core.Record, error) {
+	o := ReadOptions{R: s.opts.R, Strict: true, Repair: repair, MaxBytes: s.recordBytes}
+	start := func(done func(*ReadResult, error)) func(error) { return s.StartGet(ctx, key, o, done) }
+	record, err := s.awaitRecord(ctx, key, start)
+	if failure, ok := errors.AsType[*coordinator.Error](err); ok {
+		for _, r := range failure.Replicas {
+			if errors.Is(r.Err, core.ErrDiskFull) {
+				o.avoid = r.Node
+				return s.awaitRecord(ctx, key, start)
+			}
+		}
+	}
+	return record, err
 }
 
 // scanner is the state of a scan between its pages.

@@ -165,8 +165,9 @@ func (p *scanPage) selectVersions(r core.Record) (core.Record, api.ValueType) {
 }
 
 // omitsVersions reports whether the scan leaves out a version of r. Such a version needs a repair,
-// because it may hide a value that other quorums still read. The other keys need none, because
-// their contexts cover those values. A full replica would also refuse their repair.
+// because it may hide a value that other quorums still read. A key that the scan returns in full
+// needs no repair, because its context covers the older values. Skipping that repair also avoids
+// writing a value to a full replica.
 func (p *scanPage) omitsVersions(r core.Record) bool {
 	selected, _ := p.selectVersions(r)
 	return len(selected) < len(r)

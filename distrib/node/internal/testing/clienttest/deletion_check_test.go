@@ -207,6 +207,7 @@ func TestDeletionChecker(t *testing.T) {
 		{"set a 0 1 1, prefix * 4 5, incr a 2 %s 2 3, get a 6 7 0 3", "4", "3"},
 		{"set a 0 1 1, incr? a 3 4 2, %s a 5 6, flush * 7 8, get a 9 10 0 3", "eventual-del", "del"},
 		{"set a 0 1 1, incr? a 3 4 2, eventual-del a 2 %s, flush * 7 8, get a 9 10 0 3", "3", "2"},
+		{"set a 0 1 1, %s a 3 7 2 3, eventual-del a 5 6, flush * 7 8, get a 9 10 0 3", "incr?", "incr"},
 		{"keep a 0 1 1, %s * 3 5, get a 6 7 0 1", "prefix", "tree"},
 		{"%s a 0 1 1, get a 2 3 0 1", "set?", "set!"},
 		{"flush * 0 2, set a %s 4 1, get a 5 6", "2", "3"},

@@ -124,9 +124,6 @@ func newDeletionRun(seed uint64) *deletionRun {
 			s.operations = append(s.operations, kind)
 		}
 	}
-	if s.faults == fullDisk && s.deleter == opFlush { // a flush fails if it must copy a later value to a full disk
-		s.operations = []opKind{opGet, opDel}
-	}
 	s.wasAhead = rng.IntN(3) == 0
 	return &deletionRun{deletionScenario: s, bits: map[string]int{}}
 }
@@ -248,7 +245,7 @@ func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
 // execute runs an operation on one key.
 func (r *deletionRun) execute(c *redisClient, kind opKind, key string) {
 	o := r.begin(kind, key, c.node.id)
-	o.isEventual = c.level != "linearizable" && (o.kind == opSet || o.kind == opDel)
+	o.isEventual = c.level != "linearizable" && r.namespace != promotedNamespace && (o.kind == opSet || o.kind == opDel)
 	command := fmt.Sprint(o.kind, " ", key)
 	switch o.kind {
 	case opKeepAlive:
