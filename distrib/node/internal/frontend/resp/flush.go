@@ -257,6 +257,7 @@ func (f *flush) deleteCovered() error {
 // It prefers a swap, which also cancels an update that only a minority has accepted. That update
 // could otherwise bring the old value back. A swap cannot delete only some siblings, and under
 // last-write-wins its tombstone could hide a concurrent write. Those cases need an eventual delete.
+// So does a key whose siblings are too large for a swap.
 func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error {
 	s := &f.server.store
 	ctx := admission.WithContinuation(f.ctx)
@@ -270,7 +271,7 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 	if mustSwap || (needsMajority && !ns.LastWriteWins()) {
 		r, err := s.swap(ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
 		hasLaterSibling := len(r.GetCurrent().GetSiblings()) > 1 && !r.Swapped
-		mayBeTooLarge := err != nil && hasSiblings
+		mayBeTooLarge := hasSiblings && (isTooLarge(err) || isOverload(err)) // a large swap does not wait for memory
 		if mustSwap || !(hasLaterSibling || mayBeTooLarge) {
 			return err
 		}

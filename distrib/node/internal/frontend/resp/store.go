@@ -235,6 +235,16 @@ func isOverload(err error) bool {
 	return ok
 }
 
+// tooLargeError means that a value or the siblings of a key exceed a limit.
+type tooLargeError struct{ error }
+
+func (e tooLargeError) Unwrap() error { return e.error }
+
+func isTooLarge(err error) bool {
+	_, ok := errors.AsType[tooLargeError](err)
+	return ok
+}
+
 // errorOf converts the failure of the last attempt of an operation.
 func errorOf(f *api.Failure, ambiguous bool) error {
 	switch {
@@ -247,6 +257,8 @@ func errorOf(f *api.Failure, ambiguous bool) error {
 		return command.Error("NOPERM " + f.Message)
 	case f.Reason == api.ReasonOverloaded:
 		return overloadError{command.Error("TRYAGAIN " + f.Message)}
+	case f.Reason == api.ReasonTooLarge:
+		return tooLargeError{command.Error("ERR " + f.Message)}
 	case isTransient(f) || f.Reason == api.ReasonAborted || f.Reason == api.ReasonClockSkew || f.Reason == api.ReasonCanceled:
 		return command.Error("TRYAGAIN " + f.Message)
 	case strings.HasSuffix(f.Message, core.ErrCollectionsNeedUpgrade.Error()):
