@@ -178,7 +178,9 @@ func lockBackupDir(ctx context.Context, fsys vfs.FS, dir string, create bool, lo
 		case <-time.After(backupLockRetry):
 		}
 	}
-	removeDir(d.fs, d.path(backupTempDir))
+	if err := removeDir(d.fs, d.path(backupTempDir)); err != nil {
+		return nil, fmt.Errorf("remove the files of an interrupted backup: %w", err)
+	}
 	for _, sub := range []string{backupFilesDir, backupTempDir} {
 		if err := d.fs.MkdirAll(d.path(sub)); err != nil {
 			return nil, err

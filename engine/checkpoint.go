@@ -59,7 +59,7 @@ func (db *DB) checkpoint(dir string) (err error) {
 	defer lock.Close()
 	defer func() {
 		if err != nil {
-			removeDir(parent, partial)
+			_ = removeDir(parent, partial) // report the original error instead
 		}
 	}()
 	if err := db.fillCheckpoint(parent, partial); err != nil {
@@ -124,15 +124,19 @@ func claimPartialCheckpoint(fsys vfs.FS, partial string) (vfs.Lock, error) {
 	return lock, nil
 }
 
-// removeDir removes dir and the files in it, ignoring errors.
-func removeDir(fsys vfs.FS, dir string) {
+// removeDir removes dir and the files in it. It returns an error if a file may remain.
+func removeDir(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
 	for _, n := range names {
-		_ = fsys.Remove(dir + "/" + n)
+		err = errors.Join(err, fsys.Remove(dir+"/"+n))
 	}
 	if err == nil {
-		_ = fsys.Remove(dir)
+		_ = fsys.Remove(dir) // an empty directory does no harm
 	}
+	return err
 }
 
 // fillCheckpoint creates a database with the current contents in the empty directory dir of fsys.
