@@ -172,7 +172,12 @@ func (s store) Apply(ops []core.Op, sync core.Sync) error {
 }
 
 func (s store) DeleteRange(lower, upper []byte, sync core.Sync) error {
-	return s.write(sync == core.SyncNow, func() error { return s.Mem.DeleteRange(lower, upper, sync) })
+	return s.write(sync == core.SyncNow, func() error {
+		if keys := s.n.keysInHealing(); len(keys) > 0 {
+			defer s.n.w.history.recordLossesOf(keys, s.n, diskLoss, copyOf(s.Mem), s.Mem)
+		}
+		return s.Mem.DeleteRange(lower, upper, sync)
+	})
 }
 
 func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {

@@ -163,7 +163,12 @@ func (k *keyHistory) onCopy(n *node, record core.Record) {
 
 // recordLosses records the loss of each write that is on the disk before, but not on after.
 func (h *history) recordLosses(n *node, kind lossKind, before, after core.Store) {
-	for _, key := range n.w.keys {
+	h.recordLossesOf(n.w.keys, n, kind, before, after)
+}
+
+// recordLossesOf is like recordLosses, for some of the keys.
+func (h *history) recordLossesOf(keys [][]byte, n *node, kind lossKind, before, after core.Store) {
+	for _, key := range keys {
 		had, has := n.everything(before, key), n.everything(after, key)
 		if slices.Equal(vclock.Dots(had), vclock.Dots(has)) {
 			continue

@@ -134,6 +134,14 @@ func (s *script) dropHints(n *node) {
 	s.run(s.now)
 }
 
+// quarantineKey makes n distrust its record of the key, and removes its hints.
+func (s *script) quarantineKey(n *node) {
+	token := ring.TokenOf(s.key).Hi
+	guard := n.process.Store().(*damage.Guard)
+	mustNot(guard.Quarantine(s.t.Context(), func() error { return nil }, damage.Span{First: token, Last: token}))
+	s.dropHints(n)
+}
+
 // crashAll cuts the power of all nodes.
 func (s *script) crashAll() {
 	for _, n := range s.nodes {
@@ -243,6 +251,16 @@ func TestPlantedLosses(t *testing.T) {
 			s.remove(s.a)
 			s.dropHints(fallback)
 			s.a.leave()
+		}},
+
+		{"healing discards the only copy of a garbled key", excused, core.SyncNow, func(s *script) {
+			s.writeAlone()
+			s.a.garbled = s.a.entriesIn(core.SpaceData) // the write has replaced an undecodable record
+			s.quarantineKey(s.a)
+		}},
+		{"healing discards the only copy of an intact key", reported, core.SyncNow, func(s *script) {
+			s.writeAlone()
+			s.quarantineKey(s.a)
 		}},
 
 		{"wiped disk had the only copy", excused, core.SyncNow, func(s *script) {

@@ -136,8 +136,22 @@ func (n *node) hasGarbledData() bool {
 }
 
 // isGarbledElsewhere reports whether the node's only harms are undecodable entries of other tokens.
-func (n *node) isGarbledElsewhere(key []byte) bool {
-	return n.onlyGarbled && !slices.ContainsFunc(n.garbled, func(storeKey []byte) bool {
+func (n *node) isGarbledElsewhere(key []byte) bool { return n.onlyGarbled && !n.wasGarbledAt(key) }
+
+// keysInHealing returns the keys that the node has quarantined because of an undecodable entry.
+// Healing replaces their records with those of the other owners. The damage thus also costs the
+// node's copy of a write that it has stored between the fault and the quarantine.
+func (n *node) keysInHealing() [][]byte {
+	if n.process == nil || len(n.garbled) == 0 {
+		return nil
+	}
+	lost := n.process.Store().(*damage.Guard).Lost().Records
+	return slices.DeleteFunc(slices.Clone(n.w.keys), func(key []byte) bool { return !lost.Has(key) || !n.wasGarbledAt(key) })
+}
+
+// wasGarbledAt reports whether a record or a register with the token of key has been undecodable.
+func (n *node) wasGarbledAt(key []byte) bool {
+	return slices.ContainsFunc(n.garbled, func(storeKey []byte) bool {
 		token, _, _, err := core.ParseKey(storeKey[:1], storeKey)
 		return err == nil && !isDerived(storeKey) && token == ring.TokenOf(key).Hi
 	})
