@@ -104,9 +104,10 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		db.abortOpen()
 		// A concurrent writer can make the database look corrupt, by replacing or truncating files
 		// or by editing the manifest after it was read. Retry if the directory has changed. Appends
-		// to a preallocated WAL do not show there, so corruption must also be seen twice.
+		// to a preallocated WAL do not show there, and neither does a short-lived file. Corruption
+		// and a missing file must therefore also be seen twice.
 		err = classify(err)
-		confirmed := !errors.Is(err, ErrCorruption) || err.Error() == previous
+		confirmed := (!errors.Is(err, ErrCorruption) && !errors.Is(err, fs.ErrNotExist)) || err.Error() == previous
 		unchanged := beforeErr == nil && afterErr == nil && slices.Equal(before, after)
 		if attempt == maxReadOnlyAttempts || (confirmed && unchanged) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
