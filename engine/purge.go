@@ -69,6 +69,7 @@ func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 			return err
 		}
 	}
+	db.scheduler.waitForFlusher(ctx)
 	db.freeWAL(1)
 	// A purge skips a table that other work replaces meanwhile, and the replacement may still have
 	// the garbage if that work began earlier.

@@ -324,6 +324,13 @@ func (s *scheduler) flushDone(err error) {
 	s.update(func() { s.lastAttempt = s.flushAttempts })
 }
 
+// waitForFlusher blocks until the running flush has ended, or ctx is done. A flush releases its WAL
+// segments only after its tables have become visible.
+func (s *scheduler) waitForFlusher(ctx context.Context) {
+	attempt := s.state().flushAttempts
+	s.waitUntil(ctx, func() bool { return !s.flushing || s.lastAttempt >= attempt || s.flushAttempts > attempt })
+}
+
 // claimFlusher waits for a running flush, and prevents new ones until the caller calls release.
 func (s *scheduler) claimFlusher() (release func()) {
 	s.mu.Lock()
