@@ -302,10 +302,12 @@ func (g *generator) newMaintenance() maintenance {
 	switch n := g.rng.IntN(32); {
 	case n < 2:
 		return maintenance{"Sync", nil, true, db.Sync}
-	case n < 3:
-		return maintenance{"Verify", nil, true, func() error { return db.Verify(ctx) }}
+	case n < 3: // Verify does not sync a WAL that has failed
+		return maintenance{"Verify", nil, !g.faulty(), func() error { return db.Verify(ctx) }}
 	case n < 4:
-		return maintenance{"VerifyFrom", nil, true, func() error { return db.VerifyFrom(ctx, engine.VerifyPosition{}, func(engine.VerifyPosition) {}) }}
+		return maintenance{"VerifyFrom", nil, !g.faulty(), func() error {
+			return db.VerifyFrom(ctx, engine.VerifyPosition{}, func(engine.VerifyPosition) {})
+		}}
 	case n < 8:
 		return maintenance{"WaitIdle", nil, false, func() error { return db.WaitIdle(ctx) }}
 	case n < 9:

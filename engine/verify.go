@@ -32,7 +32,7 @@ import (
 // is damaged, Close or RepairFiles rewrites it from memory.
 //
 // Verify returns ctx.Err() if ctx is done, and ErrClosed if the database is closed. It syncs the
-// WAL.
+// WAL in order to read it, and skips a WAL that has failed. Only Sync reports that failure.
 func (db *DB) Verify(ctx context.Context) error { return db.VerifyFrom(ctx, VerifyPosition{}, nil) }
 
 // VerifyPosition is the progress of a pass of VerifyFrom. The zero value starts a new pass. A
