@@ -451,6 +451,22 @@ func TestRepairIgnoresTablesOfDroppedFamily(t *testing.T) {
 	requireStored(t, "db", killed, "a=1")
 }
 
+// A family whose failed creation is still in the manifest must keep its section in OPTIONS.
+func TestFamilyInDoubtKeepsItsSettings(t *testing.T) {
+	mem := vfs.NewMem()
+	fs := vfs.NewFault(mem)
+	db := open(t, "db", small(fs))
+	defer db.Close()
+	fault := fs.Add(vfs.Rule{Ops: vfs.OpSync | vfs.OpCreate, Path: "MANIFEST-*", Err: vfs.ErrInjected, Forever: true})
+	defer fault.Remove()
+	require.ErrorIs(t, second(db.CreateFamily("first", &engine.FamilyOptions{MergeOperator: engine.StringAppend(",")})), vfs.ErrInjected)
+	require.ErrorIs(t, second(db.CreateFamily("second", nil)), vfs.ErrInjected)
+
+	killed := open(t, "db", small(mem.CrashKeepAll()))
+	defer killed.Close()
+	require.NoError(t, existingFamily(killed, "first").Merge([]byte("k"), []byte("v"), nil))
+}
+
 // A failed CreateFamily may leave its section in the OPTIONS file.
 func TestRepairIgnoresFailedCreateFamily(t *testing.T) {
 	mem := vfs.NewMem()
