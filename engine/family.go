@@ -245,10 +245,6 @@ func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
 
 // createFamilies creates families with valid, unused names.
 func (db *DB) createFamilies(names []string, optionsOf func(name string) *FamilyOptions) error {
-	// After a failed call, the manifest may still have a family that a new OPTIONS file would omit.
-	if err := db.recoverManifestWrite(); err != nil {
-		return err
-	}
 	var added []*Family
 	for i, name := range names {
 		opts := optionsOf(name)

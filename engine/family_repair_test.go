@@ -456,15 +456,19 @@ func TestFamilyInDoubtKeepsItsSettings(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := vfs.NewFault(mem)
 	db := open(t, "db", small(fs))
-	defer db.Close()
+	for i := range 40 { // among this many, a dropped family stays in OPTIONS until Close rewrites it
+		require.NoError(t, second(db.CreateFamily(fmt.Sprint(i), nil)))
+	}
+	require.NoError(t, db.DropFamily("0"))
 	fault := fs.Add(vfs.Rule{Ops: vfs.OpSync | vfs.OpCreate, Path: "MANIFEST-*", Err: vfs.ErrInjected, Forever: true})
 	defer fault.Remove()
 	require.ErrorIs(t, second(db.CreateFamily("first", &engine.FamilyOptions{MergeOperator: engine.StringAppend(",")})), vfs.ErrInjected)
 	require.ErrorIs(t, second(db.CreateFamily("second", nil)), vfs.ErrInjected)
+	_ = db.Close() // may report the fault
 
-	killed := open(t, "db", small(mem.CrashKeepAll()))
-	defer killed.Close()
-	require.NoError(t, existingFamily(killed, "first").Merge([]byte("k"), []byte("v"), nil))
+	db = open(t, "db", small(mem.CrashKeepAll()))
+	defer db.Close()
+	require.NoError(t, existingFamily(db, "first").Merge([]byte("k"), []byte("v"), nil))
 }
 
 // A failed CreateFamily may leave its section in the OPTIONS file.

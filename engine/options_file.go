@@ -339,6 +339,12 @@ func (s *optionsFiles) save(families []*Family, newFileNum func() uint64) error 
 	name := filename.Base(filename.Options, num)
 	text := next.encode(num, s.set.DBID())
 	s.stored.appendable, s.stored.needsRewrite = false, true // after an error, the two files differ
+	// After a failed CreateFamily, the manifest may still have a family that the new file omits.
+	if s.set.InDoubt() {
+		if err := s.set.Apply(); err != nil {
+			return err
+		}
+	}
 	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), name} {
 		if err := filename.Publish(s.reserve, s.dir, base, num, []byte(text)); err != nil {
 			return err
