@@ -61,10 +61,28 @@ func (g *generator) partOfFile() []byte {
 // foreignLogRecords returns WAL records as another database could have written them. Unlike the
 // results of partOfFile, they include the numbers of this database's future segments.
 func (g *generator) foreignLogRecords() (records []byte) {
-	for num := range pick[uint32](g.rng, 50, 500) {
+	for num := range pick[uint32](g.rng, 50, foreignSegments) {
 		records = record.AppendFragment(records, num, true, true, true, nil)
 	}
 	return records
+}
+
+const foreignSegments = 500
+
+// holdsFutureRecord reports whether a value in a WAL segment holds a record of a later segment. If
+// the file is damaged there and then recycled, no reader can tell that record from a lost write.
+func (g *generator) holdsFutureRecord(name string) bool {
+	kind, own, _ := filename.Parse(path.Base(name))
+	if kind != filename.Log {
+		return false
+	}
+	data, _ := g.readFile(name)
+	for num := uint32(own) + 1; num < foreignSegments; num++ {
+		if bytes.Contains(data, record.AppendFragment(nil, num, true, true, true, nil)) {
+			return true
+		}
+	}
+	return false
 }
 
 // findFilePart returns a file that holds a recent result of partOfFile, and its offset there.
@@ -145,7 +163,9 @@ func (g *generator) damageOpen() {
 		if len(names) == 0 || g.oneIn(8) {
 			names = g.filesOf(pick(g.rng, filename.Manifest, filename.Manifest, filename.Current, filename.Log))
 		}
-		g.damage(names)
+		if names = slices.DeleteFunc(names, g.holdsFutureRecord); len(names) > 0 {
+			g.damage(names)
+		}
 	}
 	g.damaged = true
 	for range g.rng.IntN(4) {
