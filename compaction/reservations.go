@@ -54,9 +54,16 @@ func (r reservation) in(level int) keyRange {
 	return r.keys
 }
 
+// excludes reports whether r removes a damaged table, and o depends on that table in any level.
+// Another removal counts the table's blob references; see blobRefsOfDamaged. A purge drops the
+// entries that the table hides, so reads must not see them between the removal and the purge's end.
+func (r reservation) excludes(o reservation) bool {
+	return r.plan.DropIfDeleted && (o.plan.DropIfDeleted || (o.plan.purge && r.keys.overlaps(o.keys)))
+}
+
 func (r reservation) conflicts(o reservation) bool {
-	if r.plan.DropIfDeleted && o.plan.DropIfDeleted {
-		return true // see blobRefsOfDamaged
+	if r.excludes(o) || o.excludes(r) {
+		return true
 	}
 	for level := max(r.from, o.from); level <= min(r.through, o.through); level++ {
 		if r.in(level).overlaps(o.in(level)) {

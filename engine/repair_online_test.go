@@ -309,6 +309,35 @@ func TestRepairFilesWaitsForRemovalOfDamagedTable(t *testing.T) {
 	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), <-compacted))
 }
 
+// A purge has read the table before the damage, and is about to drop the value that the table hides.
+// That value must not reappear after the repair and then vanish.
+func TestRepairFilesWaitsForPurge(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	db := open(t, "db", small(fault).NoSurveys())
+	defer db.Close()
+	db.PauseCompactions()
+	put(t, db, "a=1 b=1")
+	require.NoError(t, db.Compact(nil, nil))
+	put(t, db, "a=2")
+	require.NoError(t, db.Flush())
+	newer := filesLike(t, mem, "db", "*.sst")[1]
+	paused, purged := make(chan struct{}), make(chan error)
+	fault.SetSleep(func(time.Duration) {
+		close(paused)
+		time.Sleep(50 * time.Millisecond)
+	})
+	fault.Add(vfs.Rule{Delay: 1, Match: func(op vfs.Op, name string) bool { return op == vfs.OpSync && path.Ext(name) == ".sst" }})
+	go func() { purged <- db.Purge() }()
+	<-paused
+	fileDamage{newer, 0, 1}.apply(t, mem)
+	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
+	require.NoError(t, db.RepairFiles(t.Context(), nil))
+	_, err := db.Get([]byte("a"))
+	<-purged // it may meet the damage later
+	require.ErrorIs(t, err, engine.ErrNotFound)
+}
+
 // Without the index, the salvage finds the block of an older table inside a value.
 func TestRepairFilesIgnoresTableInValue(t *testing.T) {
 	fs := vfs.NewMem()
