@@ -418,6 +418,27 @@ func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 	}
 }
 
+// The mirror shows the new comparator of a family, although one of its tables is missing.
+func TestRepairOfRecreatedFamily(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	put(t, db, "a=1")
+	require.NoError(t, errors.Join(db.Flush(), second(db.CreateFamily("f", nil))))
+	name := filesLike(t, fs, "db", "MANIFEST-*")[0]
+	end := int64(len(contentsOf(t, fs, name)))
+	family := engine.FamilyOptions{Comparator: engine.ReverseBytewise()}
+	require.NoError(t, errors.Join(db.DropFamily("f"), second(db.CreateFamily("f", &family))))
+	killed := fs.CrashKeepAll()
+	require.NoError(t, db.Close())
+	fileDamage{name, end + 10, 0}.apply(t, killed)
+	require.NoError(t, killed.Remove(filesLike(t, killed, "db", "*.sst")[0]))
+
+	opts := small(killed)
+	opts.Families = map[string]engine.FamilyOptions{"f": family}
+	require.NoError(t, second(engine.Repair("db", opts)))
+	requireClean(t, "db", opts)
+}
+
 // Without its first line, the engine's OPTIONS file resembles one from RocksDB.
 func TestDamagedOptionsFileIsNotForeign(t *testing.T) {
 	x := newFamilyFixture(t, nil)

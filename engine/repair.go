@@ -192,7 +192,7 @@ func (r *repairer) check() ([]error, error) {
 	opts := r.db.opts
 	opts.FS = r.db.fs
 	report, err := CheckWith(r.ctx, r.db.dir, &opts, nil)
-	if r.mirrorIsAhead() && (errors.Is(err, ErrUnsupported) || errors.Is(err, ErrInvalidArgument)) {
+	if r.usesMirror() && (errors.Is(err, ErrUnsupported) || errors.Is(err, ErrInvalidArgument)) {
 		return []error{err}, nil // the damaged manifest may list a family that the mirror shows as dropped
 	}
 	if err != nil {

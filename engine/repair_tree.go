@@ -137,11 +137,12 @@ func (r *repairer) lostEdits() {
 	r.complete = false
 }
 
+func (r *repairer) usesMirror() bool { return r.treeFile == filename.Base(filename.Mirror, 0) }
+
 // mirrorIsAhead reports whether the mirror has committed edits that the manifest lacks, and all of
 // their files exist. After a crash, Check takes such a loss for an interrupted write.
 func (r *repairer) mirrorIsAhead() bool {
-	return r.treeFile == filename.Base(filename.Mirror, 0) &&
-		!slices.ContainsFunc(stateFiles(r.tree.State...), func(name string) bool { return !r.exists(name) })
+	return r.usesMirror() && !slices.ContainsFunc(stateFiles(r.tree.State...), func(name string) bool { return !r.exists(name) })
 }
 
 // applyCloseRecord uses the record of a clean close as evidence, if it belongs to r.tree.
