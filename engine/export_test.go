@@ -11,6 +11,9 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
+// ErrKeepsChanging asks for a retry of OpenReadOnly.
+var ErrKeepsChanging = errKeepsChanging
+
 // CurrentVersion calls fn with the current version.
 func (db *DB) CurrentVersion(fn func(*manifest.Version)) {
 	v := db.set.Current(0)

@@ -87,6 +87,9 @@ func openWritable(dir string, opts *Options, keepWAL bool) (*DB, error) {
 // However, the writer may delete a file that is not open, or reclaim the space of an overwritten or
 // deleted value inside a blob file. A read that needs that data fails with an error that asks the
 // caller to reopen the database. For a view that stays valid, open a Checkpoint instead.
+//
+// OpenReadOnly starts over if the writer removes a file that it still has to read. After 20
+// attempts, it returns an error that asks the caller to try again.
 func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 	previous := "" // the error of the previous attempt
 	for attempt := 1; ; attempt++ {
@@ -107,8 +110,12 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		// to a preallocated WAL do not show there, and neither does a short-lived file. Corruption
 		// and a missing file must therefore also be seen twice.
 		err = classify(err)
-		confirmed := (!errors.Is(err, ErrCorruption) && !errors.Is(err, fs.ErrNotExist)) || err.Error() == previous
+		suspect := errors.Is(err, ErrCorruption) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, errSuperseded)
+		confirmed := !suspect || err.Error() == previous
 		unchanged := beforeErr == nil && afterErr == nil && slices.Equal(before, after)
+		if attempt == maxReadOnlyAttempts && !confirmed {
+			return nil, fmt.Errorf("open %s: %w", dir, errKeepsChanging)
+		}
 		if attempt == maxReadOnlyAttempts || (confirmed && unchanged) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
@@ -136,6 +143,9 @@ func (db *DB) dirFingerprint() ([]string, error) {
 // maxReadOnlyAttempts limits the attempts of OpenReadOnly and CheckWith while a writer keeps
 // changing the directory.
 const maxReadOnlyAttempts = 20
+
+// errKeepsChanging means that a writer has overtaken every attempt of OpenReadOnly.
+var errKeepsChanging = errors.New("a writer keeps changing the database: try again, or open a checkpoint")
 
 func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	o, err := opts.withDefaults()
@@ -422,8 +432,6 @@ func (db *DB) openReadOnly() error {
 	return nil
 }
 
-var errFamiliesChanged = errors.New("a writer keeps changing the column families: try again")
-
 // checkOptionsAreCurrent returns an error if a writer has changed the OPTIONS file since it was
 // read. The manifest may then have a column family whose merge operator is only in the new one.
 func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
@@ -433,7 +441,7 @@ func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
 	num := now.newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
 	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.size) {
-		err = errFamiliesChanged
+		err = errKeepsChanging
 	}
 	return err
 }
@@ -452,7 +460,7 @@ func (db *DB) checkFamiliesAreCurrent() error {
 	versions := now.All()
 	defer versions.Unref()
 	if now.MaxColumnFamily() != db.set.MaxColumnFamily() || len(versions) != len(db.families.all()) { // IDs are never reused
-		return errFamiliesChanged
+		return errKeepsChanging
 	}
 	return nil
 }

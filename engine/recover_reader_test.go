@@ -117,3 +117,27 @@ func TestOpenReadOnlyDuringWALReplacement(t *testing.T) {
 		require.NoError(t, db.Close())
 	}
 }
+
+// A reader that a writer overtakes in every attempt reports corruption only if there is some.
+func TestOpenReadOnlyBesideFasterWriter(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem).NoSurveys())
+	defer db.Close()
+	openDuring := func(ops vfs.Op, pattern string, change func() error) error {
+		fault := vfs.NewFault(mem)
+		fault.Add(vfs.Rule{Ops: ops, Path: pattern, Match: func(vfs.Op, string) bool {
+			put(t, db, "a=1")
+			require.NoError(t, change())
+			return false
+		}})
+		return second(engine.OpenReadOnly("db", &engine.Options{FS: fault}))
+	}
+	compact := func() error { return db.Compact(nil, nil) }
+	put(t, db, "a=1")
+	require.NoError(t, compact())
+	require.ErrorIs(t, openDuring(vfs.OpStat, "*.sst", compact), engine.ErrKeepsChanging)
+
+	db.PauseCompactions()
+	require.NoError(t, mem.Remove("db/"+db.LiveFiles()[0]))
+	require.ErrorIs(t, openDuring(vfs.OpList, "", db.Flush), engine.ErrCorruption)
+}
