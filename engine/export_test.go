@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -165,4 +166,13 @@ func (db *DB) LiveFileBytes() int64 { return db.families.sizes.Load().stored }
 func (o *Options) NoSurveys() *Options {
 	o.tuning.noSurveys = true
 	return o
+}
+
+// ReplaceWAL acts as if the WAL had failed, and waits until another one has taken its place.
+func (db *DB) ReplaceWAL() {
+	old := db.currentWAL()
+	db.handleWALError(errors.New("replaced by a test"))
+	for db.currentWAL() == old {
+		time.Sleep(time.Millisecond)
+	}
 }

@@ -407,3 +407,16 @@ func TestCloseWhileResumeFails(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 }
+
+// The flush that replaces a WAL makes its writes durable, whatever becomes of a sync in flight.
+func TestSyncDuringWALReplacement(t *testing.T) {
+	mem := vfs.NewMem()
+	fault := vfs.NewFault(mem)
+	db := open(t, "db", small(fault))
+	defer db.Close()
+	require.NoError(t, db.Put([]byte("a"), []byte("1"), &engine.WriteOptions{Sync: engine.SyncNone}))
+	fault.SetSleep(func(time.Duration) { db.ReplaceWAL() })
+	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Delay: 1, Err: vfs.ErrInjected})
+	require.NoError(t, db.Sync())
+	requireStored(t, "db", mem.CrashLoseUnsynced(), "a=1")
+}

@@ -309,8 +309,8 @@ func TestRepairFilesWaitsForRemovalOfDamagedTable(t *testing.T) {
 	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), <-compacted))
 }
 
-// A purge has read the table before the damage, and is about to drop the value that the table hides.
-// That value must not reappear after the repair and then vanish.
+// A purge has read the table before the damage, and is about to drop the value that the table
+// hides. That value must not reappear after the repair and then vanish.
 func TestRepairFilesWaitsForPurge(t *testing.T) {
 	mem := vfs.NewMem()
 	fault := vfs.NewFault(mem)

@@ -218,13 +218,14 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) err
 // syncing, because the writes in a replaced WAL have been flushed to tables.
 func (db *DB) syncWAL(policy wal.Policy) error {
 	log := db.currentWAL()
-	if err := log.Commit(log.End(), policy); err != nil {
-		if errors.Is(err, wal.ErrClosed) && db.closed.Load() {
-			return ErrClosed
-		}
+	switch err := log.Commit(log.End(), policy); {
+	case err == nil || log != db.currentWAL():
+		return nil
+	case errors.Is(err, wal.ErrClosed) && db.closed.Load():
+		return ErrClosed
+	default:
 		return fmt.Errorf("sync the WAL of %s: %w", db.dir, err)
 	}
-	return nil
 }
 
 func (db *DB) readOnlyError(op string) error {
