@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// ErrKeepsChanging asks for a retry of OpenReadOnly.
-var ErrKeepsChanging = errKeepsChanging
+// AsksForRetry reports whether a writer has outrun OpenReadOnly.
+func AsksForRetry(err error) bool { return errors.Is(err, errKeepsChanging) }
 
 // CurrentVersion calls fn with the current version.
 func (db *DB) CurrentVersion(fn func(*manifest.Version)) {

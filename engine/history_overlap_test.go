@@ -45,7 +45,7 @@ func (g *generator) overlap(name string, scope scope, step func(), call func() e
 	done := make(chan error, 1)
 	go func() {
 		err := catchPanic(call)
-		for errors.Is(err, engine.ErrKeepsChanging) { // the writer's steps are limited, so this ends
+		for engine.AsksForRetry(err) { // the writer's steps are limited, so this ends
 			err = catchPanic(call)
 		}
 		g.log.printf("client 2: = %v", err)

@@ -135,7 +135,8 @@ func TestOpenReadOnlyBesideFasterWriter(t *testing.T) {
 	compact := func() error { return db.Compact(nil, nil) }
 	put(t, db, "a=1")
 	require.NoError(t, compact())
-	require.ErrorIs(t, openDuring(vfs.OpStat, "*.sst", compact), engine.ErrKeepsChanging)
+	err := openDuring(vfs.OpStat, "*.sst", compact)
+	require.True(t, engine.AsksForRetry(err), "%v", err)
 
 	db.PauseCompactions()
 	require.NoError(t, mem.Remove("db/"+db.LiveFiles()[0]))
