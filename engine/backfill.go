@@ -43,9 +43,10 @@ import (
 // one at a time, and other writes pause for three fsyncs.
 //
 // Backfill waits for the snapshots and transactions that are open when fill returns, and while
-// compactions are behind. It returns ErrStalled after Options.MaxStall. Later snapshots do not
-// delay it. They never change either, and pin files and memtables as an iterator does. A
-// transaction conflicts if it has read a key that is stored before its commit.
+// compactions are behind. After Options.MaxStall it returns ErrStalled, joined with any error of
+// the background work. Later snapshots do not delay it. They never change either, and pin files and
+// memtables as an iterator does. A transaction conflicts if it has read a key that is stored before
+// its commit.
 //
 // Backfill returns ErrConflict after a concurrent range delete with an open end. It returns
 // ErrInvalidArgument for a repeated key, an operation other than a put, or a family with a merge
@@ -154,7 +155,7 @@ func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 	defer db.scheduler.workers.Done()
 	defer db.scheduler.beginManual()()
 	earlier := db.snaps.open()
-	if err := retryBackfill(ctx, db.opts.MaxStall, func() (bool, error) {
+	if err := b.retry(ctx, func() (bool, error) {
 		earlier = slices.DeleteFunc(earlier, func(s *snapshotState) bool { return s == b.snap.snapshotState || s.closed.Load() })
 		// A stalled writer would hold stageMu and wait for a compaction of the reserved tables.
 		return len(earlier) == 0 && !slices.ContainsFunc(runs, (*backfillRun).isBehind), nil
@@ -174,15 +175,17 @@ func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 	return b.merge(ctx, nil)
 }
 
-// retryBackfill repeats a step of a backfill until it is done or has failed, for up to limit.
-func retryBackfill(ctx context.Context, limit time.Duration, step func() (done bool, err error)) error {
+// retry repeats a step until it is done or has failed, for up to Options.MaxStall.
+func (b *backfill) retry(ctx context.Context, step func() (done bool, err error)) error {
+	var background error // the latest failure of a flush or a compaction
 	for start := time.Now(); ; {
 		if done, err := step(); done || err != nil {
 			return err
 		}
-		if time.Since(start) >= limit {
-			return errorf(ErrStalled, "waited %v for compactions, or for earlier snapshots and transactions to end: "+
-				"close them and retry, or raise Options.MaxStall", limit)
+		background = cmp.Or(b.db.scheduler.state().err(), background)
+		if limit := b.db.opts.MaxStall; time.Since(start) >= limit {
+			return errors.Join(background, errorf(ErrStalled, "waited %v for compactions, or for earlier snapshots and transactions to end: "+
+				"close them and retry, or raise Options.MaxStall", limit))
 		}
 		if err := sleepContext(ctx, recheckInterval); err != nil {
 			return err
@@ -202,7 +205,7 @@ func (b *backfill) clearKeys(ctx context.Context, run *backfillRun) error {
 	if err != nil || len(dead) == 0 {
 		return err
 	}
-	return retryBackfill(ctx, b.db.opts.MaxStall, func() (bool, error) {
+	return b.retry(ctx, func() (bool, error) {
 		err := b.db.flushOrPurge(ctx)
 		if err == nil {
 			err = run.family.compactOrPurge(ctx, dead[0], dead[len(dead)-1])

@@ -226,6 +226,19 @@ func TestBackfillWaitsForSnapshots(t *testing.T) {
 	})
 }
 
+func TestStalledBackfillReportsBackgroundError(t *testing.T) {
+	fault := vfs.NewFault(vfs.NewMem())
+	db := open(t, "db", &engine.Options{FS: fault, MaxStall: time.Millisecond})
+	defer db.Close()
+	defer db.NewSnapshot().Close()
+	put(t, db, "a=1")
+	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Forever: true, Err: vfs.ErrInjected})
+	require.ErrorIs(t, db.Flush(), vfs.ErrInjected)
+	err := backfill(t, db, "b=copy", func() {})
+	require.ErrorIs(t, err, engine.ErrStalled)
+	require.ErrorIs(t, err, vfs.ErrInjected)
+}
+
 // At every moment, some transaction is open.
 func TestBackfillBesideOverlappingTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
