@@ -193,7 +193,13 @@ func lockBackupDir(ctx context.Context, fsys vfs.FS, dir string, create bool, lo
 	if d.files, err = d.fs.List(d.path(backupFilesDir)); err != nil {
 		return nil, err
 	}
-	return d, d.list()
+	if err := d.list(); err != nil {
+		return nil, err
+	}
+	if create && len(d.ids) == 0 { // the caller or a failed call may have made the directory
+		return d, syncParent(fsys, dir)
+	}
+	return d, nil
 }
 
 func (d *backupDir) close() {

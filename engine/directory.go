@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -77,6 +78,18 @@ func makeDir(fsys vfs.FS, dir string) (err error) {
 	if err != nil {
 		for _, d := range missing {
 			_ = fsys.Remove(d) // fails if another process has started to use the directory
+		}
+	}
+	return err
+}
+
+// syncParent makes the name of dir durable, unless its parent is unreadable or on a file system
+// that cannot be synced.
+func syncParent(fsys vfs.FS, dir string) error {
+	err := fsys.SyncDir(parentDir(dir))
+	for _, impossible := range []error{fs.ErrPermission, errors.ErrUnsupported, syscall.EINVAL, syscall.EROFS} {
+		if errors.Is(err, impossible) {
+			return nil
 		}
 	}
 	return err

@@ -420,3 +420,12 @@ func TestSyncDuringWALReplacement(t *testing.T) {
 	require.NoError(t, db.Sync())
 	requireStored(t, "db", mem.CrashLoseUnsynced(), "a=1")
 }
+
+func TestBackupSyncsNameOfExistingDirectory(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem))
+	defer db.Close()
+	require.NoError(t, mem.MkdirAll("backups"))
+	require.NoError(t, second(db.Backup(t.Context(), "backups")))
+	require.NoError(t, engine.VerifyBackup(t.Context(), "backups", 0, small(mem.CrashLoseUnsynced())))
+}
