@@ -1,7 +1,10 @@
 package engine
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"io/fs"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -29,22 +32,29 @@ const (
 	maxRepairedBytes = 1 << 20
 )
 
-// repairedBlobs returns the file numbers in CAMBIUM-REPAIRED. An unreadable list counts as empty,
+// repairedBlobs returns the file numbers in CAMBIUM-REPAIRED. A damaged list counts as empty,
 // because that only makes a check report the damage again.
-func (ts *tableCache) repairedBlobs() (nums []uint64) {
+func (ts *tableCache) repairedBlobs() (nums []uint64, _ error) {
 	path := filename.Path(ts.dir, filename.Repaired, 0)
 	b, err := vfs.ReadFile(ts.fs, path, maxRepairedBytes)
-	if err != nil || sidecar.DecodeJSON(path, repairedFormat, b, &nums) != nil {
-		return nil
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
 	}
-	return nums
+	if err != nil || sidecar.DecodeJSON(path, repairedFormat, b, &nums) != nil {
+		return nil, nil
+	}
+	return nums, nil
 }
 
 // addRepairedBlob adds num to CAMBIUM-REPAIRED, and removes the obsolete files from that list.
 func (db *DB) addRepairedBlob(num uint64) error {
 	versions := db.set.All()
 	defer versions.Unref()
-	others := slices.DeleteFunc(db.tables.repairedBlobs(), func(n uint64) bool { return n == num || findBlob(versions, n) == nil })
+	others, err := db.tables.repairedBlobs()
+	if err != nil {
+		return err
+	}
+	others = slices.DeleteFunc(others, func(n uint64) bool { return n == num || findBlob(versions, n) == nil })
 	return writeRepairedBlobs(db.fs, db.dir, db.set.NewFileNum(), append(others, num))
 }
 
@@ -60,8 +70,11 @@ func writeRepairedBlobs(fsys vfs.FS, dir string, tempNum uint64, nums []uint64) 
 // damaged records to which no table of version refers.
 func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
 	_, damage := r.Verify(ctx, dead)
-	if !isDamagedFile(damage) || !slices.Contains(ts.repairedBlobs(), num) {
+	if !isDamagedFile(damage) {
 		return damage
+	}
+	if repaired, err := ts.repairedBlobs(); !slices.Contains(repaired, num) {
+		return cmp.Or(err, damage)
 	}
 	d := &damagedValues{num: num, file: sectorFile{r.File(), filename.Base(filename.Blob, num)}}
 	if err := d.findGap(ctx, version, dead); err != nil || d.gap == nil {

@@ -14,5 +14,13 @@ import (
 func TestFrozenRepairedBlobs(t *testing.T) {
 	ts := &tableCache{fs: vfs.OS(nil), dir: t.TempDir()}
 	require.NoError(t, os.WriteFile(filepath.Join(ts.dir, "CAMBIUM-REPAIRED"), []byte("cambium-repaired 1 0dfd9da7\n[7,12]\n"), 0o600))
-	require.Equal(t, []uint64{7, 12}, ts.repairedBlobs())
+	nums, err := ts.repairedBlobs()
+	require.NoError(t, err)
+	require.Equal(t, []uint64{7, 12}, nums)
+
+	fault := vfs.NewFault(ts.fs)
+	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Err: vfs.ErrInjected})
+	ts.fs = fault
+	_, err = ts.repairedBlobs()
+	require.ErrorIs(t, err, vfs.ErrInjected, "a list that cannot be read is not empty")
 }

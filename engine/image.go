@@ -40,9 +40,14 @@ func (db *DB) takeImage() (readStates, image, error) {
 	if err != nil {
 		return nil, image{}, err
 	}
+	repaired, err := db.tables.repairedBlobs()
+	if err != nil {
+		states.unref()
+		return nil, image{}, err
+	}
 	state := states.versions().Snapshot()
 	state[0].LastSeq = &lastSeq
-	return states, image{state, db.optionsFiles.forImage(states.versions()), db.tables.repairedBlobs()}, nil
+	return states, image{state, db.optionsFiles.forImage(states.versions()), repaired}, nil
 }
 
 // addMemtables writes each memtable of states to a table in dir, and adds the tables to im. It
