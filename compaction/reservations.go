@@ -56,7 +56,8 @@ func (r reservation) in(level int) keyRange {
 
 // excludes reports whether r removes a damaged table, and o depends on that table in any level.
 // Another removal counts the table's blob references; see blobRefsOfDamaged. A purge drops the
-// entries that the table hides, so reads must not see them between the removal and the purge's end.
+// entries that the table hides. Without the exclusion, those entries would reappear after the
+// removal, and vanish when the purge ends.
 func (r reservation) excludes(o reservation) bool {
 	return r.plan.DropIfDeleted && (o.plan.DropIfDeleted || (o.plan.purge && r.keys.overlaps(o.keys)))
 }

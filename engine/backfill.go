@@ -44,9 +44,9 @@ import (
 //
 // Backfill waits for the snapshots and transactions that are open when fill returns, and while
 // compactions are behind. After Options.MaxStall it returns ErrStalled, joined with any error of
-// the background work. Later snapshots do not delay it. They never change either, and pin files and
-// memtables as an iterator does. A transaction conflicts if it has read a key that is stored before
-// its commit.
+// the background work. Later snapshots do not delay Backfill. They never change either, and pin
+// files and memtables as an iterator does. A transaction conflicts if it has read a key that is
+// stored before its commit.
 //
 // Backfill returns ErrConflict after a concurrent range delete with an open end. It returns
 // ErrInvalidArgument for a repeated key, an operation other than a put, or a family with a merge
