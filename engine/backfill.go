@@ -74,7 +74,7 @@ type backfill struct {
 	snap *Snapshot
 	runs []*backfillRun // those with entries left after step 2
 
-	openRanges uint64 // commitQueue.openRanges at the start
+	openRanges uint64 // commitQueue.openRanges before the snapshot
 }
 
 // backfillRun holds the entries for one column family, in ascending order.
@@ -322,16 +322,17 @@ func (b *backfill) commit(edits familyEdits) error {
 
 // prepareCommit makes all earlier writes durable, and returns the sequence number of the backfill.
 // The caller must hold queue.stageMu.
-func (b *backfill) prepareCommit() (seq uint64, _ error) {
+func (b *backfill) prepareCommit() (uint64, error) {
 	db := b.db
-	// An open range ends at the keys that existed when it was staged.
-	if db.queue.openRangeSeq > b.snap.seq || db.queue.openRanges.Load() != b.openRanges {
-		return 0, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
-	}
-	if err := checkUsable(b.runs); err != nil { // the manifest would skip the edit of a dropped family
+	seq, err := db.nextIngestSeq(1) // waits until all staged groups are published
+	if err != nil {
 		return 0, err
 	}
-	return db.nextIngestSeq(1)
+	// An open range ends at the keys that existed when it was staged.
+	if db.queue.openRanges.Load() != b.openRanges {
+		return 0, errorf(ErrConflict, "a concurrent range delete had an open end: run the backfill again")
+	}
+	return seq, checkUsable(b.runs) // the manifest would skip the edit of a dropped family
 }
 
 func checkUsable(runs []*backfillRun) error {

@@ -397,3 +397,19 @@ func TestBackfillDuringOpenRangeWithoutKeys(t *testing.T) {
 	require.Empty(t, content(t, db, nil))
 	require.NoError(t, backfill(t, db, "a=copy", func() {}))
 }
+
+// The replacement of a failed WAL discards the failed writes, so they cannot hide a key.
+func TestBackfillAfterFailedOpenRange(t *testing.T) {
+	fault := vfs.NewFault(vfs.NewMem())
+	db := open(t, "db", small(fault))
+	defer db.Close()
+	fault.Add(vfs.Rule{Ops: vfs.OpSync, Err: vfs.ErrInjected})
+	require.ErrorIs(t, db.DeleteRange(nil, nil, &engine.WriteOptions{Sync: engine.SyncPerWrite}), vfs.ErrInjected)
+	require.NoError(t, backfill(t, db, "a=copy", func() {
+		fault.Clear()
+		for db.Delete([]byte("b"), nil) != nil {
+			time.Sleep(time.Millisecond)
+		}
+	}))
+	require.Equal(t, "a=copy", content(t, db, nil))
+}

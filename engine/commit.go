@@ -81,6 +81,8 @@ type group struct {
 	err     error      // outcome of staging and syncing
 	next    *group     // next group that the same goroutine publishes
 	inline  [1]*commit // backs members for a group of one, to save an allocation
+
+	hasOpenRange bool
 }
 
 // groupPool recycles groups. Only a group that was published by its own leader is returned to the
@@ -112,9 +114,7 @@ type commitQueue struct {
 	stageMu   sync.Mutex // held while staging a group, rotating the memtable, ingesting or replacing the WAL
 	lastGroup uint64     // ID of the last staged group; guarded by stageMu
 	lastSeq   uint64     // last assigned sequence number; guarded by stageMu
-	// openRangeSeq is lastSeq after the last batch with an openRange. It is guarded by stageMu.
-	openRangeSeq uint64
-	// openRanges counts those batches, because one that finds no keys takes no sequence number.
+	// openRanges counts the visible groups that have an openRange. It increases after visibleSeq.
 	openRanges atomic.Uint64
 
 	publishMu   sync.Mutex        // guards published, ready and failed
@@ -242,10 +242,7 @@ func (db *DB) stageGroup(g *group, staged int) int {
 		}
 		mustDecode(db.mem.addBatch(rep, q.lastSeq+1, db.activeMemtable))
 		q.lastSeq += uint64(count)
-		if len(m.open) > 0 {
-			q.openRangeSeq = q.lastSeq
-			q.openRanges.Add(1)
-		}
+		g.hasOpenRange = g.hasOpenRange || len(m.open) > 0
 		db.writeStats.addUser(m.userBytes)
 		m.rejected = db.panicked.err()
 	}
@@ -317,6 +314,9 @@ func (db *DB) publish(g *group) {
 	}
 	if g.err == nil {
 		db.visibleSeq.Store(g.lastSeq)
+		if g.hasOpenRange {
+			q.openRanges.Add(1)
+		}
 	}
 	q.published = g.id
 }
