@@ -429,3 +429,17 @@ func TestBackupSyncsNameOfExistingDirectory(t *testing.T) {
 	require.NoError(t, second(db.Backup(t.Context(), "backups")))
 	require.NoError(t, engine.VerifyBackup(t.Context(), "backups", 0, small(mem.CrashLoseUnsynced())))
 }
+
+func TestOpenSyncsNameOfExistingDirectory(t *testing.T) {
+	mem := vfs.NewMem()
+	require.NoError(t, mem.MkdirAll("db"))
+	fault := vfs.NewFault(mem)
+	fault.Add(vfs.Rule{Ops: vfs.OpSyncDir, Err: vfs.ErrInjected, Match: func(_ vfs.Op, name string) bool { return name == "." }})
+	require.ErrorIs(t, second(engine.Open("db", small(fault))), vfs.ErrInjected)
+
+	db := open(t, "db", small(mem))
+	defer db.Close()
+	put(t, db, "a=1")
+	require.NoError(t, db.Sync())
+	requireStored(t, "db", mem.CrashLoseUnsynced(), "a=1")
+}

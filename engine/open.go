@@ -242,9 +242,10 @@ func (db *DB) open(keepWAL bool) error {
 		return errorf(ErrExists, "%s already contains a database and Options.ErrorIfExists is set", db.dir)
 	}
 	if !exists {
-		// The caller may have made the directory without syncing it. The parent need not be
-		// readable or on a file system that can be synced, so an error does not count.
-		_ = db.opts.FS.SyncDir(parentDir(db.dir))
+		// The caller may have made the directory without syncing it.
+		if err := syncParent(db.opts.FS, db.dir); err != nil {
+			return err
+		}
 		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail, filename.Repaired} { // DestroyDB leaves them
 			if !dir.has(t) {
 				continue
