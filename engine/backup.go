@@ -75,10 +75,12 @@ func (db *DB) backup(ctx context.Context, dir string) (BackupInfo, error) {
 // the writes that are only in its WAL.
 //
 // If the other process reclaims data before it has been copied, Backup opens the database again
-// and continues with the newer state, for up to 20 attempts.
+// and continues with the newer state. After 20 attempts, it returns an error that asks the caller
+// to try again.
 func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (BackupInfo, error) {
 	w := &backupWriter{ctx: ctx, stored: map[storedKey]backupFile{}}
-	for attempt := 1; ; attempt++ {
+	var attempts readerAttempts
+	for {
 		db, err := OpenReadOnly(dbDir, opts)
 		if err != nil {
 			return BackupInfo{}, err
@@ -93,13 +95,16 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 			info, err = w.write(db)
 		}
 		err = classify(err)
-		retry := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && attempt < maxReadOnlyAttempts && db.manifestChanged()
+		disturbed := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && db.manifestChanged()
 		db.Close()
 		if err == nil {
 			return info, nil
 		}
-		if !retry {
+		if !disturbed || attempts.confirm(err) {
 			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, err)
+		}
+		if attempts.exhausted() {
+			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, errKeepsChanging)
 		}
 	}
 }

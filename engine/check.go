@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -47,11 +48,13 @@ func Check(dir string) error {
 //
 // Corruption is reported in CheckReport.Problems, even if it prevents opening the database. An
 // error means that the check could not be completed. If a concurrent writer changes the database
-// during a check that finds problems, CheckWith starts over, for up to 20 attempts. It skips the
+// during a check that finds problems, CheckWith starts over. If the last of 20 attempts finds other
+// problems than the one before, it returns an error that asks the caller to try again. It skips the
 // files that the writer deletes meanwhile. DB.Verify is more reliable while the database is being
 // written.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
-	for attempt := 1; ; attempt++ {
+	var attempts readerAttempts
+	for {
 		db, err := OpenReadOnly(dir, opts)
 		if err != nil {
 			if errors.Is(err, ErrCorruption) {
@@ -63,11 +66,19 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 		if failure := db.panicked.err(); failure != nil {
 			r, err = nil, failure
 		}
-		suspect := errors.Is(err, errSuperseded) || (err == nil && len(r.Problems) > 0)
-		retry := suspect && attempt < maxReadOnlyAttempts && db.manifestChanged()
+		var suspect error
+		if err == nil {
+			suspect = errors.Join(r.Problems...)
+		} else if errors.Is(err, errSuperseded) {
+			suspect = err
+		}
+		disturbed := suspect != nil && db.manifestChanged()
 		db.Close()
-		if !retry {
+		if !disturbed || attempts.confirm(suspect) {
 			return r, err
+		}
+		if attempts.exhausted() {
+			return nil, fmt.Errorf("check %s: %w", dir, errKeepsChanging)
 		}
 	}
 }

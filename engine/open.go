@@ -140,12 +140,28 @@ func (db *DB) dirFingerprint() ([]string, error) {
 	return names, nil
 }
 
-// maxReadOnlyAttempts limits the attempts of OpenReadOnly and CheckWith while a writer keeps
-// changing the directory.
+// maxReadOnlyAttempts limits the attempts of a reader while a writer keeps changing the directory.
 const maxReadOnlyAttempts = 20
 
-// errKeepsChanging means that a writer has overtaken every attempt of OpenReadOnly.
+// errKeepsChanging means that a writer has overtaken every attempt of a reader.
 var errKeepsChanging = errors.New("a writer keeps changing the database: try again, or open a checkpoint")
+
+// readerAttempts counts the attempts of CheckWith or Backup that a writer may have disturbed.
+type readerAttempts struct {
+	count    int
+	previous string // the failure of the previous attempt
+}
+
+// confirm counts a failed attempt. It reports whether that is the last attempt, and has failed in
+// the same way as the one before. The writer cannot have caused such a failure.
+func (a *readerAttempts) confirm(failure error) bool {
+	a.count++
+	repeated := failure.Error() == a.previous
+	a.previous = failure.Error()
+	return repeated && a.exhausted()
+}
+
+func (a *readerAttempts) exhausted() bool { return a.count == maxReadOnlyAttempts }
 
 func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	o, err := opts.withDefaults()

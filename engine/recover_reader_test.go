@@ -142,3 +142,35 @@ func TestOpenReadOnlyBesideFasterWriter(t *testing.T) {
 	require.NoError(t, mem.Remove("db/"+db.LiveFiles()[0]))
 	require.ErrorIs(t, openDuring(vfs.OpList, "", db.Flush), engine.ErrCorruption)
 }
+
+// The writer reclaims a value of each attempt's state, which looks like damage to the reader.
+func TestCheckAndBackupBesideFasterWriter(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", &engine.Options{FS: mem})
+	defer db.Close()
+	w := newOverwriter(db, 200, 17_000)
+	w.all(t)
+	compactAndWait(t, db)
+	overwritten := 0
+	reclaim := func() {
+		w.put(t, overwritten)
+		overwritten++
+		compactAndWait(t, db)
+	}
+	reclaim() // a check reads a blob file with holes after the tables
+
+	report, err := engine.CheckWith(t.Context(), "db", small(mem), func(_ string, done, _ int) {
+		if done == 1 {
+			reclaim()
+		}
+	})
+	require.True(t, engine.AsksForRetry(err), "%v, %v", report, err)
+
+	fault := vfs.NewFault(mem)
+	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.copy", Match: func(vfs.Op, string) bool {
+		reclaim()
+		return false
+	}})
+	_, err = engine.Backup(t.Context(), "db", "backups", small(fault))
+	require.True(t, engine.AsksForRetry(err), "%v", err)
+}
