@@ -197,7 +197,9 @@ func lockBackupDir(ctx context.Context, fsys vfs.FS, dir string, create bool, lo
 		return nil, err
 	}
 	if create && len(d.ids) == 0 { // the caller or a failed call may have made the directory
-		return d, syncParent(fsys, dir)
+		if err := vfs.SyncParent(fsys, dir); err != nil {
+			return nil, err
+		}
 	}
 	return d, nil
 }

@@ -45,7 +45,7 @@ func (db *DB) checkpoint(dir string) (err error) {
 	if err := checkEmptyDir(callerFS, dir); err != nil {
 		return err
 	}
-	parent, err := bindDir(callerFS, parentDir(dir), false)
+	parent, err := bindDir(callerFS, vfs.ParentDir(dir), false)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (db *DB) checkpoint(dir string) (err error) {
 	if err := parent.Rename(partial, dir); err != nil {
 		return err
 	}
-	return parent.SyncDir(parentDir(dir))
+	return parent.SyncDir(vfs.ParentDir(dir))
 }
 
 // checkEmptyDir returns an error if dir exists and is not empty.

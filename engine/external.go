@@ -69,7 +69,7 @@ func (f *Family) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error)
 	if !info.Mode().IsRegular() {
 		return nil, errorf(ErrInvalidArgument, "not a regular file: pass the paths of table files")
 	}
-	if f.db.isOwnDir(fsys, parentDir(name)) {
+	if f.db.isOwnDir(fsys, vfs.ParentDir(name)) {
 		return nil, errorf(ErrInvalidArgument, "the file is inside the database directory: pass a file from outside it")
 	}
 	if err := f.checkExternalKeys(fsys, name); err != nil {

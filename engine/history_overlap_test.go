@@ -145,6 +145,7 @@ func (g *generator) newCopy() dbCopy {
 		return err
 	}
 	c.restore = func(opts *engine.Options) (string, error) {
+		g.prepareDir(opts.FS, dir)
 		all, err := engine.ListBackups(backups, opts)
 		if len(all) > 2 {
 			err = errors.Join(err, engine.DeleteBackup(ctx, backups, all[0].ID, opts))
@@ -183,6 +184,9 @@ func (g *generator) checkCopy(c dbCopy, moments ...moment) {
 	}
 	dir, err := c.restore(opts)
 	g.must("restore the result of "+c.name, err)
+	if mem, ok := opts.FS.(*vfs.Mem); ok {
+		opts.FS = mem.CrashLoseUnsynced()
+	}
 	db, err := engine.OpenReadOnly(dir, opts)
 	g.must("open the result of "+c.name, err)
 	defer db.Close()

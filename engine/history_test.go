@@ -174,6 +174,7 @@ func (g *generator) run() {
 		steps = 1000
 	}
 	g.resetModel(moment{families: g.definitions[:1], state: modelState{}})
+	g.prepareDir(g.subject.disk.files(), g.subject.dir)
 	g.open(false)
 	for range pick(g.rng, 0, 1, 3, 5) {
 		g.try(g.changeFamily)
@@ -186,6 +187,13 @@ func (g *generator) run() {
 	g.heal()
 	checkValues(g, g.subject.db)
 	g.close()
+}
+
+// prepareDir creates dir in half of the histories, as a caller may. It does not sync the name.
+func (g *generator) prepareDir(fsys vfs.FS, dir string) {
+	if g.seed%2 == 0 {
+		g.must("create "+dir, fsys.MkdirAll(dir))
+	}
 }
 
 // step runs one random operation. During a call of the second client, it favors writes and

@@ -19,6 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -259,7 +260,7 @@ func (db *DB) open(keepWAL bool) error {
 	}
 	if !exists {
 		// The caller may have made the directory without syncing it.
-		if err := syncParent(db.opts.FS, db.dir); err != nil {
+		if err := vfs.SyncParent(db.opts.FS, db.dir); err != nil {
 			return err
 		}
 		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail, filename.Repaired} { // DestroyDB leaves them

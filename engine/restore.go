@@ -95,6 +95,9 @@ func restore(ctx context.Context, from string, id int, dir string, opts *Options
 			return err
 		}
 		defer target.Close()
+		if err := vfs.SyncParent(o.FS, dir); err != nil {
+			return err
+		}
 		return d.restore(ctx, c, target, dir)
 	})
 	return info, err

@@ -60,7 +60,7 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	}
 	w := &TableWriter{path: path, opts: o}
 	w.order = o.Comparator.order(nil, &w.panicked)
-	if w.fs, err = vfs.Bind(o.FS, parentDir(path)); err != nil {
+	if w.fs, err = vfs.Bind(o.FS, vfs.ParentDir(path)); err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
 	f, err := w.createPartial()
@@ -193,7 +193,7 @@ func (w *TableWriter) publish() error {
 	if err := w.fs.Rename(w.partial, w.path); err != nil {
 		return err
 	}
-	return w.fs.SyncDir(parentDir(w.path))
+	return w.fs.SyncDir(vfs.ParentDir(w.path))
 }
 
 // Abort discards the table and removes its temporary file. It does nothing after Close.

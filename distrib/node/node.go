@@ -291,6 +291,9 @@ func (n *Node) openStore(ctx context.Context) (err error) {
 	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
 		return err
 	}
+	if err := vfs.SyncParent(vfs.OS(nil), n.cfg.Dir); err != nil {
+		return err
+	}
 	n.activity.begin("starting: opening the store and replaying its WAL")
 	n.store, err = n.openStoreIn(ctx, n.dataDir(), func() { n.activity.begin("starting: salvaging the corrupt store, which reads all of it") })
 	if err != nil {

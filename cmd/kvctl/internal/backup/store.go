@@ -70,7 +70,7 @@ func makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return vfs.SyncDir(parent)
+	return errors.Join(vfs.SyncDir(parent), vfs.SyncParent(vfs.OS(nil), parent)) // a user may have made parent
 }
 
 // Get implements Store.

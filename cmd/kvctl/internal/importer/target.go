@@ -42,7 +42,7 @@ func claimTarget(dir, from string) (*target, error) {
 		return nil, err
 	}
 	fsys := engine.NewOSFS(nil)
-	if err := fsys.MkdirAll(t.workDir()); err != nil {
+	if err := vfs.MakeDir(fsys, t.workDir()); err != nil {
 		return nil, err
 	}
 	t.lock, err = fsys.Lock(filepath.Join(t.workDir(), "LOCK"))
@@ -139,7 +139,7 @@ func (t *target) publish() error {
 			}
 		}
 	}
-	if err := vfs.SyncDir(t.dir); err != nil {
+	if err := errors.Join(vfs.SyncDir(t.dir), vfs.SyncParent(vfs.OS(nil), t.dir)); err != nil {
 		return err
 	}
 	if err := move(currentFile); err != nil {
