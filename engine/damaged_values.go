@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
+	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -37,7 +38,10 @@ const (
 func (ts *tableCache) repairedBlobs() (nums []uint64, _ error) {
 	path := filename.Path(ts.dir, filename.Repaired, 0)
 	b, err := vfs.ReadFile(ts.fs, path, maxRepairedBytes)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, syscall.EIO) { // a second EIO means a bad sector, which is damage
+		b, err = vfs.ReadFile(ts.fs, path, maxRepairedBytes)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
 		return nil, err
 	}
 	if err != nil || sidecar.DecodeJSON(path, repairedFormat, b, &nums) != nil {

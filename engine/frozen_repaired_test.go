@@ -3,6 +3,7 @@ package engine
 import (
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,4 +24,10 @@ func TestFrozenRepairedBlobs(t *testing.T) {
 	ts.fs = fault
 	_, err = ts.repairedBlobs()
 	require.ErrorIs(t, err, vfs.ErrInjected, "a list that cannot be read is not empty")
+
+	fault.Clear()
+	fault.Add(vfs.Rule{Ops: vfs.OpRead, Err: syscall.EIO, Forever: true})
+	nums, err = ts.repairedBlobs()
+	require.NoError(t, err, "a bad sector must not prevent backups and repairs forever")
+	require.Empty(t, nums)
 }
