@@ -403,7 +403,7 @@ func TestBackfillAfterFailedOpenRange(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	db := open(t, "db", small(fault))
 	defer db.Close()
-	fault.Add(vfs.Rule{Ops: vfs.OpSync, Err: vfs.ErrInjected})
+	fault.Add(vfs.Rule{Ops: vfs.OpSync, Err: vfs.ErrInjected, Forever: true})
 	require.ErrorIs(t, db.DeleteRange(nil, nil, &engine.WriteOptions{Sync: engine.SyncPerWrite}), vfs.ErrInjected)
 	require.NoError(t, backfill(t, db, "a=copy", func() {
 		fault.Clear()

@@ -79,8 +79,8 @@ func (db *DB) backup(ctx context.Context, dir string) (BackupInfo, error) {
 // to try again.
 func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (BackupInfo, error) {
 	w := &backupWriter{ctx: ctx, stored: map[storedKey]backupFile{}}
-	var attempts readerAttempts
-	for {
+	previous := "" // the error of the previous attempt
+	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dbDir, opts)
 		if err != nil {
 			return BackupInfo{}, err
@@ -95,17 +95,18 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 			info, err = w.write(db)
 		}
 		err = classify(err)
-		disturbed := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && db.manifestChanged()
+		changed := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && db.manifestChanged()
 		db.Close()
 		if err == nil {
 			return info, nil
 		}
-		if !disturbed || attempts.confirm(err) {
+		if changed && attempt == maxReadOnlyAttempts && err.Error() != previous {
+			err = keepsChanging(err)
+		}
+		if !changed || attempt == maxReadOnlyAttempts {
 			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, err)
 		}
-		if attempts.exhausted() {
-			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, errKeepsChanging)
-		}
+		previous = err.Error()
 	}
 }
 

@@ -48,13 +48,13 @@ func Check(dir string) error {
 //
 // Corruption is reported in CheckReport.Problems, even if it prevents opening the database. An
 // error means that the check could not be completed. If a concurrent writer changes the database
-// during a check that finds problems, CheckWith starts over. If the last of 20 attempts finds other
-// problems than the one before, it returns an error that asks the caller to try again. It skips the
-// files that the writer deletes meanwhile. DB.Verify is more reliable while the database is being
-// written.
+// during a check that finds problems, CheckWith starts over. After 20 attempts it reports the
+// problems that the last two have in common. If there are none, its error asks the caller to try
+// again. It skips the files that the writer deletes meanwhile. DB.Verify is more reliable while the
+// database is being written.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
-	var attempts readerAttempts
-	for {
+	var previous []string // the problems of the previous attempt
+	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dir, opts)
 		if err != nil {
 			if errors.Is(err, ErrCorruption) {
@@ -66,19 +66,28 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 		if failure := db.panicked.err(); failure != nil {
 			r, err = nil, failure
 		}
-		var suspect error
-		if err == nil {
-			suspect = errors.Join(r.Problems...)
-		} else if errors.Is(err, errSuperseded) {
-			suspect = err
-		}
-		disturbed := suspect != nil && db.manifestChanged()
+		suspect := errors.Is(err, errSuperseded) || (err == nil && len(r.Problems) > 0)
+		changed := suspect && db.manifestChanged()
 		db.Close()
-		if !disturbed || attempts.confirm(suspect) {
+		if !changed {
 			return r, err
 		}
-		if attempts.exhausted() {
-			return nil, fmt.Errorf("check %s: %w", dir, errKeepsChanging)
+		var problems []error
+		if err == nil {
+			problems = r.Problems
+		}
+		if attempt == maxReadOnlyAttempts {
+			last := errors.Join(err, errors.Join(problems...))
+			confirmed := slices.DeleteFunc(problems, func(p error) bool { return !slices.Contains(previous, p.Error()) })
+			if len(confirmed) == 0 {
+				return nil, fmt.Errorf("check %s: %w", dir, keepsChanging(last))
+			}
+			r.Problems = confirmed
+			return r, nil
+		}
+		previous = previous[:0]
+		for _, p := range problems {
+			previous = append(previous, p.Error())
 		}
 	}
 }

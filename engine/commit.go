@@ -114,7 +114,8 @@ type commitQueue struct {
 	stageMu   sync.Mutex // held while staging a group, rotating the memtable, ingesting or replacing the WAL
 	lastGroup uint64     // ID of the last staged group; guarded by stageMu
 	lastSeq   uint64     // last assigned sequence number; guarded by stageMu
-	// openRanges counts the visible groups that have an openRange. It increases after visibleSeq.
+	// openRanges counts the visible groups that have an openRange. It increases after visibleSeq,
+	// so a snapshot that follows a load sees every group that the load has counted.
 	openRanges atomic.Uint64
 
 	publishMu   sync.Mutex        // guards published, ready and failed

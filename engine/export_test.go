@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// AsksForRetry reports whether a writer has outrun OpenReadOnly.
+// AsksForRetry reports whether a reader has given up because of a concurrent writer.
 func AsksForRetry(err error) bool { return errors.Is(err, errKeepsChanging) }
 
 // CurrentVersion calls fn with the current version.

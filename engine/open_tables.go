@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"maps"
@@ -33,16 +34,17 @@ func (db *DB) openTables() error {
 		}
 	}
 	damage := make([]error, len(tables)+len(blobs))
+	errs := make([]error, len(damage))
 	var g errgroup.Group
 	g.SetLimit(8)
 	for i, check := range slices.Concat(tables, blobs) {
-		g.Go(func() (err error) {
-			damage[i], err = check()
-			return err
+		g.Go(func() error {
+			damage[i], errs[i] = check()
+			return errs[i]
 		})
 	}
-	if err := g.Wait(); err != nil {
-		return err
+	if g.Wait() != nil {
+		return cmp.Or(errs...) // OpenReadOnly compares attempts, so timing must not choose the error
 	}
 	if len(tables) > 0 && !slices.Contains(damage[:len(tables)], nil) {
 		return damage[0]

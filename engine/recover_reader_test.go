@@ -118,7 +118,7 @@ func TestOpenReadOnlyDuringWALReplacement(t *testing.T) {
 	}
 }
 
-// A reader that a writer overtakes in every attempt reports corruption only if there is some.
+// If a writer changes the database during every attempt, a reader reports only real corruption.
 func TestOpenReadOnlyBesideFasterWriter(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", small(mem).NoSurveys())
@@ -173,4 +173,29 @@ func TestCheckAndBackupBesideFasterWriter(t *testing.T) {
 	}})
 	_, err = engine.Backup(t.Context(), "db", "backups", small(fault))
 	require.True(t, engine.AsksForRetry(err), "%v", err)
+}
+
+// Open checks the tables in parallel. Its error must not vary, or a reader would blame a writer.
+func TestOpenReadOnlyNamesFirstMissingTable(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem).NoSurveys())
+	db.PauseCompactions()
+	for range 2 {
+		put(t, db, "a=1")
+		require.NoError(t, db.Flush())
+	}
+	defer db.Close()
+	tables := matching(t, mem, "db", "*.sst")
+	for _, name := range tables {
+		require.NoError(t, mem.Remove("db/"+name))
+	}
+	var failures []string
+	for _, slow := range tables {
+		fault := vfs.NewFault(mem)
+		fault.Add(vfs.Rule{Ops: vfs.OpOpen | vfs.OpStat, Path: slow, Delay: time.Millisecond, Forever: true})
+		_, err := engine.OpenReadOnly("db", small(fault))
+		require.ErrorIs(t, err, engine.ErrCorruption)
+		failures = append(failures, err.Error())
+	}
+	require.Equal(t, failures[0], failures[1])
 }

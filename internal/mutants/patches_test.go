@@ -23,8 +23,27 @@ func TestPatchesApply(t *testing.T) {
 	for _, patch := range patches {
 		t.Run(filepath.Base(patch), func(t *testing.T) {
 			out, err := exec.Command(git, "-C", "../..", "apply", "--check", filepath.Join("internal/mutants", patch)).CombinedOutput()
-			require.NoError(t, err, "%sRestore the bug in the current code, and replace the diff with the output of git diff -U2.", out)
+			require.NoError(t, err, "%s%s", out, remedy)
+			requireDeclarations(t, patch)
 		})
+	}
+}
+
+const remedy = "Restore the bug in the current code, and replace the diff with the output of git diff -U2."
+
+// requireDeclarations checks that each file still has the declarations that its hunks name. If a
+// function has moved to another file, git may apply its hunk to similar lines of another function.
+func requireDeclarations(t *testing.T, patch string) {
+	diff, err := os.ReadFile(patch)
+	require.NoError(t, err)
+	var source []byte
+	for line := range strings.Lines(string(diff)) {
+		if name, ok := strings.CutPrefix(line, "+++ b/"); ok {
+			source, err = os.ReadFile(filepath.Join("../..", strings.TrimSpace(name)))
+			require.NoError(t, err)
+		} else if _, declaration, ok := strings.Cut(line, " @@ "); ok && strings.HasPrefix(line, "@@") {
+			require.True(t, strings.Contains(string(source), strings.TrimSpace(declaration)), "cannot find %s%s", declaration, remedy)
+		}
 	}
 }
 
