@@ -20,7 +20,7 @@ DATASET     ?=
 # first so that they start first. The vet target has already run go vet. Results are not cached,
 # because go test does not track the sources of the programs that some tests build and run.
 TEST         = $(GO) test -count=1 -vet=off -timeout $(HUNG_AFTER)
-SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/tidy ./wal
+SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/testing/tidy ./wal
 # All packages, for tools that do not know the pattern "work".
 MODULES     := ./... ./adapters/... ./cmd/... ./distrib/... ./distrib/node/... ./perf/...
 # Many packages mostly wait for timers and disks, so make test runs two more than there are cores.
@@ -28,7 +28,7 @@ JOBS        ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONL
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
 # The packages that make race tests besides engine. Package node runs whole clusters.
-RACE        = ./distrib/node ./adapters/... ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE)
+RACE        = ./distrib/node ./adapters/... ./memtable ./wal ./internal/lsm/cache ./internal/lsm/manifest ./internal/base/vfs $(RACE_MORE)
 # make acceptance adds these. It skips single-threaded packages, and those whose nodes are separate programs.
 RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... ./distrib/node/... | grep -vE '/(api|chaos|check|node|register|ring|runbook|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
@@ -144,7 +144,7 @@ test-tools:
 
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
-	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/mutants
+	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/testing/mutants
 	$(TEST) -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
 
 .PHONY: refind
@@ -201,4 +201,4 @@ bench: build peers ## run the benchmarks (about three hours) and write docs/resu
 
 .PHONY: microbench
 microbench: ## run the benchmarks of single packages
-	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/model/ring
+	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/lsm/cache ./compaction ./distrib/internal/model/ring

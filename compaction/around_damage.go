@@ -1,6 +1,6 @@
 package compaction
 
-import "github.com/cambiumdb/cambium/internal/manifest"
+import "github.com/cambiumdb/cambium/internal/lsm/manifest"
 
 // aroundDamage is the policy for a tree with damaged tables. It is the leveled policy with four
 // additions:

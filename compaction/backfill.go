@@ -1,8 +1,8 @@
 package compaction
 
 import (
-	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // backfill is an input in memory that is older than all tables.

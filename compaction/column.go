@@ -3,7 +3,7 @@ package compaction
 import (
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // column is a vertical slice of the tree. It holds one table and, for each deeper level, the tables

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // Damage is a set of tables and blob files that compactions must not read, by file number. It is

@@ -3,7 +3,7 @@ package compaction
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // PickDeleteOnly returns a plan that drops whole tables, or nil if there is none. A table qualifies

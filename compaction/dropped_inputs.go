@@ -3,8 +3,8 @@ package compaction
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
 
 // droppedInputs is the set of input tables that a compaction drops without reading them, because

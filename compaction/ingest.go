@@ -3,7 +3,7 @@ package compaction
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // reasonIngest is the Reason of the plans that PlaceIngested returns.

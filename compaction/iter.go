@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/mutants"
-	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Dropped counts the point entries that a merge did not write, by reason. Every compaction uses it

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // keyRange is a range of user keys. It is [lo, hi], or [lo, hi) if hi is the exclusive end of a

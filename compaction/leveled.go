@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 const (

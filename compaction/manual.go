@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // Manual compacts a key range into the last level in slices. Each slice is one plan, so it needs

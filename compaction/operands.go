@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/mutants"
-	"github.com/cambiumdb/cambium/internal/operands"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/operands"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 

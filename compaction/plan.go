@@ -1,7 +1,7 @@
 package compaction
 
 import (
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // newPlan builds a plan from its first input by adding the overlapping tables of the output level

@@ -5,11 +5,11 @@ import (
 	"context"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
 
 // ReasonPurge is the Reason of the plans that Purge returns.

@@ -3,7 +3,7 @@ package compaction
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // PlanReplacement returns a plan that reserves table num for CompleteReplacement, or nil if v lacks

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // Reservations prevents concurrent compactions from conflicting. In its first input level, a plan

@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // Frequent flushes, small ingests and short-lived programs produce small files. If their keys do

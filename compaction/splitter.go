@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // outputSplitter decides at which user keys a merge starts a new output table. It receives the user

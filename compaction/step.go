@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // FirstStep returns a plan that does a part of plan's work and, if possible, writes at most limit

@@ -1,6 +1,6 @@
 package compaction
 
-import "github.com/cambiumdb/cambium/internal/manifest"
+import "github.com/cambiumdb/cambium/internal/lsm/manifest"
 
 // The tables of the last level grow with the tree, which limits their number. Each level above it
 // has tables of half the size, down to Options.TargetFileBytes.

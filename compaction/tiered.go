@@ -3,7 +3,7 @@ package compaction
 import (
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // tiered is the policy that lets sorted runs accumulate and merges several at a time. NewTiered and

@@ -3,9 +3,9 @@ package compaction
 import (
 	"sort"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // tombstoneElision tracks the tables that may hold older entries than the inputs of a plan. A

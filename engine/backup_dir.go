@@ -14,11 +14,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/sidecar"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 )
 
 // A backup directory has these entries:

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
 // parseStoredName is the inverse of backupFile.storedName. It does not set the size.

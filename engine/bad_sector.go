@@ -4,8 +4,8 @@ import (
 	"errors"
 	"syscall"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // sectorFile is a table or blob file that reports an unreadable sector as corruption. A disk with

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // MaxBatchBytes is the limit on Batch.Size: 1.25 GiB, which is enough for a value of

@@ -5,8 +5,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // BatchOpKind is the type of an operation in a Batch.

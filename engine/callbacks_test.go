@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // TestKeyOnWhichComparatorPanics passes such a key to every method that takes one.

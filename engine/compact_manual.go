@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // Compact flushes the memtables and then compacts the keys in [lo, hi) into the last level. This

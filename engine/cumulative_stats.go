@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/sidecar"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 )
 
 // CumulativeWriteStats is the sum of the WriteStats over all the times that a database has been

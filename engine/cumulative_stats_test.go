@@ -20,10 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/sidecar"
-	"github.com/cambiumdb/cambium/internal/testenv"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 const statsFileName = "CAMBIUM-LEDGER"

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/wal"
 )
 

@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"path"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/record"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // DroppedTail describes an incomplete or damaged end of a WAL segment or of the manifest, which was

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // These are the errors that a caller may want to handle. They are usually wrapped, so test for them

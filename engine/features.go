@@ -8,11 +8,11 @@ import (
 	"io/fs"
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/wal"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // A flush that does not fit.

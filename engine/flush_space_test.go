@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // TestPurgeDuringIngest starts a purge between an ingest's manifest edit and its publication. An

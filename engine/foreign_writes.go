@@ -6,10 +6,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/sstable"
 )
 

@@ -5,7 +5,7 @@ import (
 	"io/fs"
 	"log/slog"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // FS is the file system that holds a database; see Options.FS. The engine does all of its file I/O

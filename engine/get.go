@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Get returns the value of key. The result is a copy that the caller owns, and is empty but not nil

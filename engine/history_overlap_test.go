@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // This file generates the calls of a second client, which overlap the steps of the writer; see

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // This file generates the random histories of TestMetamorphic, and runs each step at once. The

@@ -7,9 +7,9 @@ import (
 	"iter"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 )
 
 // IterOptions configures an iterator. A nil *IterOptions selects all keys in the current state of

@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"cmp"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/invariants"
-	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 )
 
 // How an iterator passes the entries that it does not return.

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/dataset"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 )
 
 // TestKillDuringLoad kills a process that loads a data set at the default settings and

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
 // maxInfoLogBytes limits the part of one of RocksDB's LOG files that a repair reads.

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/memtable"
 )
 

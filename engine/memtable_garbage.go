@@ -5,9 +5,9 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // memtableSampleBytes is the mean distance between two samples of a memtable.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // MergeOperator defines how Merge changes a value. A merge stores its operand without reading the

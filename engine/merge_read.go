@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/operands"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/operands"
 )
 
 // mergeRead collects the operands that a read finds for one key, newest first, and applies them.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 var (

@@ -6,8 +6,8 @@ import (
 	"maps"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/sysinfo"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
 )

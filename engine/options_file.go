@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // optionsFile holds the contents of one of RocksDB's OPTIONS files.

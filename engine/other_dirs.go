@@ -8,8 +8,8 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
 // checkWALDir returns ErrUnsupported if RocksDB keeps the database's WAL in another directory.

@@ -6,11 +6,11 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/mutants"
-	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 	"github.com/cambiumdb/cambium/sstable"
 )
 

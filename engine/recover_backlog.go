@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/wal"
 )
 

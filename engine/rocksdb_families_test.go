@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 	"github.com/stretchr/testify/require"
 )
 

@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // smallFileBytes returns the size below which tables and blob files are merged. It is far below the

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/invariants"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 func item(i int) []byte { return fmt.Appendf(nil, "item%06d", i) }

@@ -1,6 +1,6 @@
 package engine
 
-import "github.com/cambiumdb/cambium/internal/manifest"
+import "github.com/cambiumdb/cambium/internal/lsm/manifest"
 
 // treeSizes summarizes the files of one or more column families, in bytes. The database keeps the
 // sum up to date, so that a flush or a compaction need not visit the files of other families.

@@ -3,7 +3,7 @@ package engine
 import (
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // writeController computes the allowed write rate from a measurement of the background backlog.

@@ -6,8 +6,8 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/sidecar"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
 )

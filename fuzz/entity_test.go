@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
 )
 
 func FuzzEntity(f *testing.F) {

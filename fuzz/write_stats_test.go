@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/sidecar"
+	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 )
 
 // FuzzWriteStats decodes the input both as a whole file and as the body after a valid header line.

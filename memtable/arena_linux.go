@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cambiumdb/cambium/internal/hugepages"
+	"github.com/cambiumdb/cambium/internal/base/hugepages"
 )
 
 // chunkShift sets the chunk size to 32 MiB of address space, or to 8 MiB on a 32-bit system. A page

@@ -5,7 +5,7 @@ import (
 	"math/bits"
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // index is a hash table that maps each user key to its newest node. It uses open addressing with

@@ -1,8 +1,8 @@
 package memtable
 
 import (
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 )
 
 // Iterator iterates over the point entries of a memtable. It may be used while the writer adds

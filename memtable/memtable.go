@@ -8,7 +8,7 @@
 //	m := memtable.New(memtable.Options{SizeBytes: 64 << 20})
 //	m.Add(ikey.Make([]byte("k"), 7, ikey.KindSet), []byte("v"))
 //	t, v, ok := m.Get([]byte("k"), ikey.MaxSeq) // #7,SET "v" true
-//	it := m.NewIterator()                       // see package internal/iterator
+//	it := m.NewIterator()                       // see package internal/lsm/iterator
 //	defer it.Close()
 //	m.Unref() // the last Unref frees the arena
 //
@@ -60,8 +60,8 @@ package memtable
 import (
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/invariants"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // Options configures a new memtable.

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"unsafe"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/invariants"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // node is the fixed-size header of an entry in the arena. The key follows the header, padded with

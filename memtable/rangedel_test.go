@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/rangedel"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // TestRangeDelsModel adds entries and tombstones in any order of sequence numbers. No tombstone

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/adapter"
 	"github.com/cambiumdb/cambium/perf/internal/child"
 	"github.com/cambiumdb/cambium/perf/internal/host"

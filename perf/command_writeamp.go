@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/child"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/report"

@@ -1,8 +1,8 @@
 package sstable
 
 import (
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

@@ -3,8 +3,8 @@ package sstable
 import (
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

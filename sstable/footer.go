@@ -6,7 +6,7 @@ import (
 	"math"
 	"math/bits"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

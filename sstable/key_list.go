@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // PropertyKeys is the user property that WriterOptions.ListKeys adds. It holds the user keys of all

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/testenv"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestParsePrefix(t *testing.T) {

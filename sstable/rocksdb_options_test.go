@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

@@ -1,7 +1,7 @@
 package sstable
 
 import (
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

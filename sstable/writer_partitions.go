@@ -3,7 +3,7 @@ package sstable
 import (
 	"bytes"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

@@ -16,13 +16,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/invariants"
-	"github.com/cambiumdb/cambium/internal/iterator"
-	"github.com/cambiumdb/cambium/internal/rangedel"
-	"github.com/cambiumdb/cambium/internal/testenv"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

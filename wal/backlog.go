@@ -10,7 +10,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // The backlog file

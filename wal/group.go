@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/mutants"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Group commit

@@ -26,7 +26,7 @@
 // # Format
 //
 // A segment is a sequence of 32 KiB blocks in RocksDB's recyclable log format (see package
-// internal/record). A record is stored as one or more fragments, and a fragment never crosses a
+// internal/lsm/record). A record is stored as one or more fragments, and a fragment never crosses a
 // block boundary. Integers are little-endian.
 //
 //	size  field
@@ -77,7 +77,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // ErrClosed is returned by calls after Close.

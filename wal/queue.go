@@ -1,9 +1,9 @@
 package wal
 
 import (
-	"github.com/cambiumdb/cambium/internal/record"
-	"github.com/cambiumdb/cambium/internal/vfs"
-	"github.com/cambiumdb/cambium/internal/zstd"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/base/zstd"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // Appended records wait in their segment's queue until the owner of the write stage frames them.

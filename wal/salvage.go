@@ -4,7 +4,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/cambiumdb/cambium/internal/zstd"
+	"github.com/cambiumdb/cambium/internal/base/zstd"
 )
 
 // NextIntact is like Next, but skips over damage instead of reporting it. skipped is true if

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/mutants"
-	"github.com/cambiumdb/cambium/internal/record"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // maxChunkBlocks is the largest size of a buffer for framed records, in blocks.

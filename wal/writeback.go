@@ -3,7 +3,7 @@ package wal
 import (
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // writebackMeter reports to Options.OnWrite the bytes that the kernel will write for a mapped

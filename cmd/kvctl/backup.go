@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 const damagedBackupSuggestion = "kvctl db backup verify lists the damaged backups; pick an intact one with --id"

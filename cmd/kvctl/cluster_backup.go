@@ -15,8 +15,8 @@ import (
 
 	"github.com/cambiumdb/cambium/cmd/kvctl/internal/backup"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 func (a *app) clusterBackupCommand() *cobra.Command {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 func TestStatusWithoutMetadata(t *testing.T) {

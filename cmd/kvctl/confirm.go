@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // checkConfirmable returns a usage error if the operation op has to ask for a confirmation, but

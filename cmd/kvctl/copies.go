@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // copyProgress describes a background copy that a node is running. See api.Copy.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/cambiumdb/cambium/cmd/kvctl/internal/importer"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 // importResult is the result of kvctl db import.

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/dataset"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 // loadResult is the result of kvctl load and kvctl db load.

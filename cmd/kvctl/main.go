@@ -11,7 +11,7 @@
 // describes the commands, output formats and exit codes.
 //
 // The command only parses arguments and formats results. Package engine accesses databases,
-// internal/inspect describes their files, and distrib/client talks to clusters.
+// internal/tool/inspect describes their files, and distrib/client talks to clusters.
 package main
 
 import (

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 var update = flag.Bool("update", false, "update the expected output in testdata/script")
@@ -54,7 +54,7 @@ func scriptParams() testscript.Params {
 			env.Values[scriptStateKey{}] = &scriptState{}
 			env.Setenv("NO_COLOR", "1")
 			env.Setenv("LONG", strings.Repeat("k", 1100))
-			return os.CopyFS(filepath.Join(env.WorkDir, "tiny"), os.DirFS("../../internal/inspect/testdata/tiny"))
+			return os.CopyFS(filepath.Join(env.WorkDir, "tiny"), os.DirFS("../../internal/tool/inspect/testdata/tiny"))
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"code": func(ts *testscript.TestScript, neg bool, args []string) {

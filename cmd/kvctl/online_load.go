@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 )
 
 func (a *app) onlineLoadCommand() *cobra.Command {

@@ -23,7 +23,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 )
 
 var datasetFlag = flag.String("dataset", "", "absolute path of the data set `file` for TestScripts/cluster_load (default: generated pairs)")

@@ -19,7 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/node"
-	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
 
 // clusterTimeout limits each wait for a cluster. It is generous because the machine may be busy.

@@ -17,8 +17,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 const (

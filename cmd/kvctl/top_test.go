@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/inspect"
+	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
 // TestTopReport checks that the nodes' rates add up for the same key, but not for hidden keys or

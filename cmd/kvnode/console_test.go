@@ -22,7 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/collection"
 	"github.com/cambiumdb/cambium/distrib/node"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // serveDemo runs kvnode demo --serve in dir. It returns the console's URL and a connection to n2.

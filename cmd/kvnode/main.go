@@ -27,7 +27,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 const (

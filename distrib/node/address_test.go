@@ -14,8 +14,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
 
 func freePorts(t *testing.T, host string, n int) (ports []int) {

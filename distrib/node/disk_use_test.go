@@ -12,7 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // tableBytesAfterPuts writes keys with values of 1,000 bytes on three nodes, each key twice. It

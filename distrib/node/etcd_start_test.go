@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // clusterWithSpare returns a cluster in which n1 to n3 are the etcd voters, and n4 has no member.

@@ -14,8 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/collection"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
 
 // frozenCluster describes the directories of three nodes. n1 was stopped and n2 has crashed. They

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // Bulk writes are those of restores, joins, rebuilds, repairs and hints. They leave some headroom

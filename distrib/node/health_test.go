@@ -26,7 +26,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestStorageProblems(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/history"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 )
 
 // quorumCheckTimePerNode spaces the checks for lost quorums, which visit every range of the ring.

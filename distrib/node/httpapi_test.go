@@ -30,7 +30,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/httpapi"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // httpClient calls the HTTP API of a node, and validates every exchange against the OpenAPI

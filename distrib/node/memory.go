@@ -6,8 +6,8 @@ import (
 	"runtime"
 
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/script"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // A node divides the memory of its container or machine as follows:

@@ -84,8 +84,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
 // Node is a running cluster node. Create one with Start and stop it with Close.

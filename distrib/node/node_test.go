@@ -27,7 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.ClusterMain(m) }

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // TestOnlyReplicaIsLost lowers the replication factor to 1, and then empties the disk of a node.

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // operate runs one linearizable operation on a node.

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // setting describes one configuration key and maps it to a field of Config.

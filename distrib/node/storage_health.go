@@ -17,8 +17,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // The thresholds of storage problems. docs/operating/monitoring.md repeats them.

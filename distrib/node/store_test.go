@@ -14,8 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
 func TestEngineStore(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // checkDirectory refuses a directory whose version this release does not support. It must be the

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // These must match the versions in perf/peers/go.mod.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 )
 

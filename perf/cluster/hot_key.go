@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/results"
+	"github.com/cambiumdb/cambium/internal/tool/results"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // addressFile lists the addresses of servers whose data Config.Reuse has kept. It exists only

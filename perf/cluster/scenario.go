@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // ScenarioDefaults returns a Command with the default settings of a scenario.

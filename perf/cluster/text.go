@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"

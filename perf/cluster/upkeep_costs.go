@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // upkeepCost is the cost of one event. Sizes are in bytes.

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 )
 
 // dataSet is the path of the real data set, which is optional and lies outside the repository.

@@ -3,7 +3,7 @@ package peers
 import (
 	"os"
 
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 )
 

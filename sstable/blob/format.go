@@ -66,7 +66,7 @@ import (
 	"hash/crc32"
 	"math/bits"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

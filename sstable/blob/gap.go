@@ -6,8 +6,8 @@ import (
 	"errors"
 	"path"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // Gap locates a file's damaged records. Flushes and compactions write records in key order.

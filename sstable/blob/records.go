@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 

@@ -1,8 +1,8 @@
 package blob
 
 import (
-	"github.com/cambiumdb/cambium/internal/entity"
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/entity"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // References appends the indexes in a table entry to dst. An entry of kind ikey.KindBlobIndex has

@@ -3,7 +3,7 @@ package blob
 import (
 	"path"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // Salvage is like Reader.Get, but reads only the record, so the header and the footer of f may be

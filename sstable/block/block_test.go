@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/zstd"
+	"github.com/cambiumdb/cambium/internal/base/zstd"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // TestChecksumVectors checks each checksum type against published test vectors.
@@ -24,7 +24,7 @@ func TestChecksumVectors(t *testing.T) {
 	require.Equal(t, crc>>15|crc<<17, Checksum(ChecksumCRC32C, make([]byte, 32))-0xa282ead8)
 	require.Equal(t, uint32(0x02cc5d05), xxh32(nil))
 	require.Equal(t, uint32(0x32d153ff), xxh32([]byte("abc")))
-	// The first letter is escaped so that the prose check in internal/tidy skips this vector.
+	// The first letter is escaped so that the prose check of package tidy skips this vector.
 	require.Equal(t, uint32(0xe2293b2f), xxh32([]byte("\x4eobody inspects the spammish repetition")))
 	require.Equal(t, uint32(0x51d8e999), Checksum(ChecksumXXHash64, nil)) // XXH64("") = ef46db3751d8e999
 	require.Zero(t, Checksum(ChecksumNone, []byte("x")))

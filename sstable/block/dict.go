@@ -1,6 +1,6 @@
 package block
 
-import "github.com/cambiumdb/cambium/internal/zstd"
+import "github.com/cambiumdb/cambium/internal/base/zstd"
 
 // Dict is a table's compression dictionary (the meta block rocksdb.compression_dict). It is safe
 // for concurrent use. A nil *Dict means no dictionary.

@@ -3,7 +3,7 @@ package block
 import (
 	"encoding/binary"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // IndexFormat describes the encoding of an index block, as recorded in the table's properties.

@@ -3,7 +3,7 @@ package block
 import (
 	"encoding/binary"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
 // Iter iterates over a data block, whose keys are encoded internal keys. Call Init before using it.

@@ -1,8 +1,8 @@
 package block
 
 import (
-	"github.com/cambiumdb/cambium/internal/cache"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/cache"
 )
 
 // These are readahead sizes in bytes.

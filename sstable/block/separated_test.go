@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
 )
 
 // separatedBlock has the entries ab=1, ac=22 and b=333, with restart points at ab and b.

@@ -16,9 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/mod/modfile"
 
-	"github.com/cambiumdb/cambium/internal/dataset"
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 var datasetFlag = flag.String("dataset", "", "absolute path of the data set `file` for TestInstall (default: generated pairs)")

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/adapter"
 	"github.com/cambiumdb/cambium/perf/internal/fake"
 	"github.com/cambiumdb/cambium/perf/internal/report"

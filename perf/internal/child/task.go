@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/runner"
 	"github.com/cambiumdb/cambium/perf/internal/workload"

@@ -1,6 +1,6 @@
 package host
 
-import "github.com/cambiumdb/cambium/internal/cli"
+import "github.com/cambiumdb/cambium/internal/tool/cli"
 
 // Isolation records how a run was isolated from other runs.
 type Isolation struct {

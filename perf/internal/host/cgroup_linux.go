@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 )
 
 // KillWithParent returns process attributes that make the kernel kill a child when its parent

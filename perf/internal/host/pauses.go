@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // pauseThreshold is the longest gap between two clock readings that does not count as a pause.

@@ -6,7 +6,7 @@ import (
 	"runtime/metrics"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 )
 
 // IOCounts holds the bytes that the process has read from and written to storage, as counted by the

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // Process is a handle to a load generator that runs as a child process. It is not safe for

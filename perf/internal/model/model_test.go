@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )

@@ -6,7 +6,7 @@ import (
 	"html"
 	"math/bits"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // DiskUse prints the disk use and the live data of each engine in each phase of "kvbench space".

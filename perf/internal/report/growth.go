@@ -1,6 +1,6 @@
 package report
 
-import "github.com/cambiumdb/cambium/internal/cli"
+import "github.com/cambiumdb/cambium/internal/tool/cli"
 
 // growthColumns lists the columns of the growth table, which are also the panels of its chart. A
 // run of "kvbench growth" has two phases: a load and random reads.

@@ -7,7 +7,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/plot"
+	"github.com/cambiumdb/cambium/internal/tool/plot"
 )
 
 // The HTML report consists of a page template, a style sheet, and a script that renders the

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/results"
+	"github.com/cambiumdb/cambium/internal/tool/results"
 )
 
 // markdownPreamble starts a new file of benchmark results.

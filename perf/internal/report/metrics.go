@@ -3,7 +3,7 @@ package report
 import (
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // metric is a quantity of a phase that reports can compare. A latency metric sets latency and has

@@ -3,7 +3,7 @@ package report
 import (
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // Ratio compares one engine with the best of the other engines on one metric of one workload.

@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/results"
+	"github.com/cambiumdb/cambium/internal/tool/results"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 

@@ -3,7 +3,7 @@ package report
 import (
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // Summary prints one line for each workload of a report. If there are several runs, it shows the

@@ -7,7 +7,7 @@ import (
 	"sort"
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 

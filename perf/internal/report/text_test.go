@@ -12,8 +12,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/results"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/results"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )

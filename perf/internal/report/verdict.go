@@ -3,7 +3,7 @@ package report
 import (
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/dataset"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
+	"github.com/cambiumdb/cambium/internal/tool/dataset"
 	"github.com/cambiumdb/cambium/perf/internal/adapter"
 	"github.com/cambiumdb/cambium/perf/internal/fake"
 	"github.com/cambiumdb/cambium/perf/internal/report"

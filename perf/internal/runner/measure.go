@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/adapter"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/report"

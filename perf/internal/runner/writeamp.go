@@ -3,7 +3,7 @@ package runner
 import (
 	"context"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/model"
 	"github.com/cambiumdb/cambium/perf/internal/report"

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/runner"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // Config holds the parameters of one measurement. Every report includes it, so that the measurement

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/cambiumdb/cambium/internal/splitmix"
+	"github.com/cambiumdb/cambium/internal/base/splitmix"
 )
 
 // Values generates and verifies benchmark values. A value is a pure function of the seed, the key

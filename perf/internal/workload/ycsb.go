@@ -3,8 +3,8 @@ package workload
 import (
 	"strings"
 
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/splitmix"
+	"github.com/cambiumdb/cambium/internal/base/splitmix"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // insertEvery is the size of a block of operations that contains exactly one insert, at a random

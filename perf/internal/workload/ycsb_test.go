@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/splitmix"
+	"github.com/cambiumdb/cambium/internal/base/splitmix"
 )
 
 func TestZipfianMatchesYCSB(t *testing.T) {

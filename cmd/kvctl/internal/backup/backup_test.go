@@ -19,7 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // patient allows for a busy machine.

@@ -16,7 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/node"
-	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
 
 const waitTimeout, pollInterval = 3 * time.Minute, 50 * time.Millisecond

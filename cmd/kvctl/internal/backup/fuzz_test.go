@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/zstd"
+	"github.com/cambiumdb/cambium/internal/base/zstd"
 )
 
 // FuzzObjects reads arbitrary bytes as a manifest, a chunk and an index, all with valid checksums.

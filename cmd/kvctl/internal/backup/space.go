@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/internal/zstd"
+	"github.com/cambiumdb/cambium/internal/base/zstd"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // A sizeEstimate compresses its first sampleBytes, and then one in every sampleEvery blocks of that

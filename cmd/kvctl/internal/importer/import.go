@@ -28,7 +28,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // Options configures Import. All fields are optional.

@@ -10,8 +10,8 @@ import (
 	"regexp"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 // openNative opens a database of RocksDB or Cambium, after checking all of its files.

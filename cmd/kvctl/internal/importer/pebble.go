@@ -20,8 +20,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/wal"
 	vfs1 "github.com/cockroachdb/pebble/vfs"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // openPebble opens a Pebble database. Pebble v2 reads format version 13 and later. Earlier ones,

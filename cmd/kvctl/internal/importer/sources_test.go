@@ -25,9 +25,9 @@ import (
 	"github.com/syndtr/goleveldb/leveldb/storage"
 
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/record"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // TestLevelDBLogs covers logs that goleveldb cannot replay by itself.

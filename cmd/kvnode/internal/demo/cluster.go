@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // MaxNodes is the largest number of nodes in a demo.

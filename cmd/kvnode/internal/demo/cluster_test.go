@@ -24,8 +24,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // roleEnv makes the test binary act as a fake node or as a demo.

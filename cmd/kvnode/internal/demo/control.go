@@ -11,7 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // node returns the node number in the statement's first argument.

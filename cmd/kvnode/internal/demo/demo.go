@@ -36,7 +36,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // Exit codes, as listed in the package comment.

@@ -22,8 +22,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // fakeCluster is an in-process cluster. Its nodes detect failures and deliver hints instantly, and

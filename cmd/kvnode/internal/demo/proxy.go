@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // nodeHeader names the node that must handle a request. It is the counterpart of the shell's --at.

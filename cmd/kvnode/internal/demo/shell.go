@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // shell executes statements. It is not safe for concurrent use.

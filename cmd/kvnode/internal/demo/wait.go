@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // wait implements \wait. It blocks until the statement's condition holds or waitTimeout expires.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // webServer is the demo's own HTTP server. It forwards requests to a running node, so that the

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 
-	"github.com/cambiumdb/cambium/internal/invariants"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
 )
 
 // Pool returns buffers whose capacity is less than twice the requested length. A buffer may contain

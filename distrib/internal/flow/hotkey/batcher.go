@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // maxWait is the longest time for which a batch waits for the previous one, which may be stuck on a

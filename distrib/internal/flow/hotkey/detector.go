@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/splitmix"
+	"github.com/cambiumdb/cambium/internal/base/splitmix"
 )
 
 // Kind distinguishes reads from writes.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // PastOfWrite returns the past of a new version of r whose writer has seen the context seen. The

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/collection"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestFrozenMessages(t *testing.T) {

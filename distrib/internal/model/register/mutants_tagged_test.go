@@ -5,7 +5,7 @@ package register
 import (
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // TestMutantsInProductionCode enables mutants inside the proposer, the acceptor and Apply, and

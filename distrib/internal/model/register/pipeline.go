@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // canPipeline reports whether o may receive the verdict Uncommitted.

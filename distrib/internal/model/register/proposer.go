@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // maxOpsPerRound is the maximum number of queued operations that one round applies.

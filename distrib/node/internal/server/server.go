@@ -43,7 +43,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/backup"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Server is one incarnation of a node.

@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // findCluster opens the metadata store and sets the node's first view. It prefers the topology in

@@ -1,7 +1,7 @@
 // Renders the report. Each chart is a function of its container's width and is redrawn on resize.
 // Colors come from the Okabe-Ito palette and, for levels, from viridis. Both are safe for
 // color-blind readers, and every colored element also has a label or a tooltip.
-// WriteHTML puts internal/plot/plot.js before this file, in the same module.
+// WriteHTML puts internal/tool/plot/plot.js before this file, in the same module.
 const report = JSON.parse(document.getElementById("report").textContent);
 const main = document.getElementById("main");
 // Replace missing and null lists with empty ones.

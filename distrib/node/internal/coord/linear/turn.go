@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 const (

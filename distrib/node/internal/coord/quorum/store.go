@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Overview of a store

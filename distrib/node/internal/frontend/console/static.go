@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/plot"
+	"github.com/cambiumdb/cambium/internal/tool/plot"
 )
 
 //go:embed static

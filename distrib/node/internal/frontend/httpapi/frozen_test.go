@@ -3,7 +3,7 @@ package httpapi
 import (
 	"testing"
 
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestFrozenCursor(t *testing.T) {

@@ -29,7 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/handlertest"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // node is one node of the test cluster.

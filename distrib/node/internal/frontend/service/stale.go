@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Overview of read replicas

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Span is a range of keys in the order of the store. Unlike a ring.Span, it can begin and end

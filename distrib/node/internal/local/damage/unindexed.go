@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // unindexedKeys each hold the Keys for which core.SpaceVersion may not match the records, as JSON.

@@ -24,7 +24,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Handler implements transport.Handler. Its fields must be set before the first request, and must

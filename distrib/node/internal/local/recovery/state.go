@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // ReplicaState decides whether a node's replica is complete, and which requests it may answer until

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Tracker holds and persists a node's ReplicaState, and its epoch fence. The safety argument in

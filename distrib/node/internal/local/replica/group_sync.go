@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/gather"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // groupSyncer implements group commit: many waiters share one fsync. The zero value is ready to

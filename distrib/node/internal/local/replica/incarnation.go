@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // incarnationKey is the store key of the node's incarnation. "run" is its stored name.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // listUnlearned fills a page with the keys whose register has a version that their record lacks.

@@ -10,7 +10,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 const (

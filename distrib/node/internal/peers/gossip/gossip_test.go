@@ -12,7 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/gossip"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.ClusterMain(m) }

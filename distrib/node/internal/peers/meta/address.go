@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
 
 // The client and peer URLs of a member have the form SCHEME://NAME.TOKEN@HOST:PORT. NAME is the

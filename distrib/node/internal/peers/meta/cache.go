@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // Cache wraps a MetaStore and saves the latest topology from Load or Watch in a file, so that a

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // Handle is a node's Store across forced recoveries. A forced recovery replaces an embedded etcd

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // VersionFile is the file DIR/VERSION. It holds, as a decimal number, the latest version whose

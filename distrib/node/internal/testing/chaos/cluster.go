@@ -19,8 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // nodeTimeout limits how long a node may take to start, to shut down or to accept faults.

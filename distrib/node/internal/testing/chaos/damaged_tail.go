@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/filename"
-	walrecord "github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	walrecord "github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // startWithDamagedTail damages the last write of a killed node, and starts the node. It fails

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // etcdEnv names a data directory. If it is set, the test binary runs as an etcd server.

@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // TestLinearizableLatency reports the slowest increment of a counter on three real nodes: with 64

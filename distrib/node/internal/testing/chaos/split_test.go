@@ -23,8 +23,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // TestSplitCounter increments two split counters on seven nodes while nodes are killed and

@@ -21,7 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // redisNode adds a Redis server to a simulated node. It implements resp.Cluster.

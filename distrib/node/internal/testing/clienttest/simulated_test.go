@@ -33,7 +33,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/handlertest"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 const (

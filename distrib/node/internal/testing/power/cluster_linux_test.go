@@ -18,8 +18,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/chaos"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // cluster is a system with a kvnode on each host.

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/node"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 var comparedReplies = flag.Int("replies", 0, "the number of replies in TestCollectionsAgainstValkey")

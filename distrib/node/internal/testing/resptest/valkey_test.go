@@ -15,9 +15,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 func startValkey(t *testing.T) (addr string) {

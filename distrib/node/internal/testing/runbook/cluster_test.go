@@ -17,9 +17,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/chaos"
-	"github.com/cambiumdb/cambium/internal/freeport"
-	"github.com/cambiumdb/cambium/internal/proc"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
+	"github.com/cambiumdb/cambium/internal/tool/freeport"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // waitTimeout limits every wait. It is long because it only has to end a test that has failed.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
 // node is a kvnode process with its configuration. A test may change the configuration between

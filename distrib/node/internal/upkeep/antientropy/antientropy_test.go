@@ -20,7 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/testing/handlertest"
-	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 // nodes is a set of in-process replicas, numbered from 1. It implements core.Transport.

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
-	"github.com/cambiumdb/cambium/internal/splitmix"
+	"github.com/cambiumdb/cambium/internal/base/splitmix"
 )
 
 // Local describes the node that runs an exchange. A copy to that node bypasses the transport, so

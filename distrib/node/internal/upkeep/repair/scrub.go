@@ -7,7 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // scrubRetryWait is the pause after a scrub has failed for a reason other than corruption.

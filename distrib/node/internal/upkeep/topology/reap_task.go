@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // reapAttempt is one attempt at this node's work for a stage of a reaping round.

@@ -8,7 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
-	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // The stages of a reaping round, which the package comment explains. The strings are stored in the

@@ -13,7 +13,7 @@ import (
 	lua "github.com/yuin/gopher-lua"
 
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 )
 
 const (
