@@ -13,7 +13,6 @@
 //	adapter   the interface to a storage engine, and its implementation for Cambium
 //	runner    executes workloads against an engine and measures them
 //	scorecard fixed comparisons with other engines, and their targets
-//	model     analytical prediction of write and space amplification
 //	report    result types, and their text, JSON, HTML and Markdown forms
 //	host      process counters, cgroups and working directories
 //	child     runs a measurement in a child process

@@ -200,8 +200,7 @@ func writeampCommand(parsed *bool) *cobra.Command {
 		Long: `Loads all keys in random order, and then overwrites as many randomly chosen keys.
 After each step it waits for compactions to settle and reports:
 
-  - bytes written per user byte, by cause and level, together with the kernel's
-    count and the prediction of an analytical model
+  - bytes written per user byte, by cause and level, together with the kernel's count
   - disk space per live byte: settled, average and peak
   - the number of sorted runs, and the tables and block reads per get
   - for each other engine, the cambium policy that writes least in no more space

@@ -113,7 +113,6 @@ var allowed = map[string][]string{
 	"perf/internal/host":     {"internal/tool/cli", "internal/base/sysinfo"},
 	"perf/internal/workload": {"internal/tool/cli", "internal/base/splitmix"},
 	"perf/internal/report":   {"internal/tool/cli", "internal/tool/plot", "internal/tool/results", "perf/internal/host", "perf/internal/workload"},
-	"perf/internal/model":    {"perf/internal/report", "perf/internal/workload"},
 	"perf/internal/loadgen": {
 		"distrib", "distrib/client", "internal/tool/proc", "internal/base/sysinfo", "perf/internal/report", "perf/internal/workload",
 	},
@@ -123,7 +122,7 @@ var allowed = map[string][]string{
 	"perf/internal/fake": {"perf/internal/adapter", "perf/internal/report", "perf/internal/workload"},
 	"perf/internal/runner": {
 		"internal/tool/cli", "internal/tool/dataset", "internal/base/sysinfo", "perf/internal/adapter",
-		"perf/internal/host", "perf/internal/model", "perf/internal/report", "perf/internal/workload",
+		"perf/internal/host", "perf/internal/report", "perf/internal/workload",
 	},
 	"perf/peers": {
 		"internal/tool/cli", "internal/base/sysinfo", "perf/internal/adapter", "perf/internal/loadgen",

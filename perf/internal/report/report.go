@@ -82,8 +82,6 @@ type Phase struct {
 	FlushBytes int64 `json:"flush_bytes,omitempty"` // memtable bytes per flush, if known
 	CacheBytes int64 `json:"cache_bytes,omitempty"` // block cache capacity at the end, if known
 
-	Predicted *Prediction `json:"predicted,omitempty"` // the model's prediction of Settled (writeamp only)
-
 	Stalls      StallStats   `json:"stalls"`
 	Reads       ReadStats    `json:"reads"`
 	Levels      []LevelStats `json:"levels"` // at the end of the phase
@@ -201,15 +199,6 @@ func (r *Report) Only(engine string) *Report {
 		}
 	}
 	return &one
-}
-
-// Prediction is the analytical model's estimate for one step of writeamp, assuming independent and
-// uniformly distributed keys. Factor, Flush and Compaction are bytes written per user byte.
-type Prediction struct {
-	Factor     float64 `json:"factor"` // total of WAL, blob files, flushes and compactions
-	Flush      float64 `json:"flush"`
-	Compaction float64 `json:"compaction"`
-	Space      float64 `json:"space"` // settled table bytes per live byte
 }
 
 // Condition is one row of the table of conditions. It describes how one aspect, such as the sync

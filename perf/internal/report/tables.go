@@ -82,7 +82,7 @@ func (t *Text) WriteAmp(runs []Run) {
 			head = append(head, fmt.Sprintf("L%d", level))
 		}
 	}
-	g.Row(append(head, "blob", "other", "total", "kernel", "diff", "model", "total/model")...)
+	g.Row(append(head, "blob", "other", "total", "kernel", "diff")...)
 	last := ""
 	for _, r := range rows {
 		name := r.Name
@@ -107,19 +107,14 @@ func (t *Text) WriteAmp(runs []Run) {
 		if !a.Kernel.Comparable {
 			kernel, differ = "-", "-"
 		}
-		predicted, share := "-", "-"
-		if f := r.Predicted; f != nil {
-			predicted, share = fmt.Sprintf("%.2f", f.Factor), fmt.Sprintf("%.2f", a.Factor/f.Factor)
-		}
 		var itemized int64
 		for _, cause := range []string{"wal", "flush", "compaction", "blob"} {
 			itemized += a.Cause(cause)
 		}
-		g.Row(append(row, ratio(a.Cause("blob")), ratio(a.Total-itemized), fmt.Sprintf("%.2f", a.Factor), kernel, differ, predicted, share)...)
+		g.Row(append(row, ratio(a.Cause("blob")), ratio(a.Total-itemized), fmt.Sprintf("%.2f", a.Factor), kernel, differ)...)
 	}
 	g.Print(t.w)
-	t.Printf("\nother: the manifest and writes that only the kernel counted; " +
-		"model: the predicted value, see docs/reference/kvbench.md; -: not measured or no model\n\n")
+	t.Printf("\nother: the manifest and writes that only the kernel counted; -: not measured\n\n")
 	t.spaceTable(rows)
 	for _, r := range runs {
 		if !r.Totals.Writes.Kernel.Comparable {
@@ -131,7 +126,7 @@ func (t *Text) WriteAmp(runs []Run) {
 func (t *Text) spaceTable(rows []AmpRow) {
 	t.Printf("%s  disk space per live byte, sorted runs, and the cost of a get\n\n", t.paint(bold, "Space and reads"))
 	g := cli.NewGrid(0)
-	g.Row("", "step", "space settled", "tables", "model", "average", "peak", "runs settled", "average", "peak", "tables/get", "block reads/get")
+	g.Row("", "step", "space settled", "tables", "average", "peak", "runs settled", "average", "peak", "tables/get", "block reads/get")
 	last := ""
 	for _, r := range rows {
 		name := r.Name
@@ -143,20 +138,12 @@ func (t *Text) spaceTable(rows []AmpRow) {
 		g.Row(name, r.Step,
 			fmt.Sprintf("%.2f", float64(r.Space.End)/live),
 			fmt.Sprintf("%.2f", float64(r.Space.Tables)/live),
-			predictedSpace(r.Predicted),
 			fmt.Sprintf("%.2f", float64(r.Space.Average)/live),
 			fmt.Sprintf("%.2f", float64(r.Space.Peak)/live),
 			fmt.Sprint(r.Runs.End), fmt.Sprintf("%.1f", r.Runs.Average), fmt.Sprint(r.Runs.Peak),
 			fmt.Sprintf("%.2f", r.PerGet), fmt.Sprintf("%.3f", r.Reads))
 	}
 	g.Print(t.w)
-}
-
-func predictedSpace(f *Prediction) string {
-	if f == nil {
-		return "-"
-	}
-	return fmt.Sprintf("%.2f", f.Space)
 }
 
 // DataSet prints the size of the loaded data set and whether it was verified.

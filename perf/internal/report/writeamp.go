@@ -3,16 +3,15 @@ package report
 // AmpRow is one line of the write amplification table. It describes a run after one of its write
 // steps.
 type AmpRow struct {
-	Engine    string
-	Name      string // engine/policy
-	Step      string // "load", "overwrite", "overwrite-zipfian"
-	Writes    Amplification
-	Levels    []int64 // bytes written by compactions, by level
-	Space     Space
-	Runs      RunCount
-	PerGet    float64 // tables consulted per get
-	Reads     float64 // block reads per get
-	Predicted *Prediction
+	Engine string
+	Name   string // engine/policy
+	Step   string // "load", "overwrite", "overwrite-zipfian"
+	Writes Amplification
+	Levels []int64 // bytes written by compactions, by level
+	Space  Space
+	Runs   RunCount
+	PerGet float64 // tables consulted per get
+	Reads  float64 // block reads per get
 }
 
 // AmpRows builds the rows of the write amplification table from the runs of writeamp.
@@ -25,7 +24,7 @@ func AmpRows(runs []Run) []AmpRow {
 			}
 			row := AmpRow{
 				Engine: run.Config.Engine, Name: run.Name, Step: p.Workload, Writes: *p.Settled,
-				Space: p.Space, Runs: p.Runs, Predicted: p.Predicted,
+				Space: p.Space, Runs: p.Runs,
 			}
 			if row.Step == "fillrandom" {
 				row.Step = "load"

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/host"
-	"github.com/cambiumdb/cambium/perf/internal/model"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
@@ -42,7 +41,5 @@ func (b *Bench) WriteAmp(ctx context.Context, dir, over string) (report.Run, err
 	if err != nil {
 		return report.Run{}, err
 	}
-	run, err := one.Run(ctx, dir, steps)
-	model.Annotate(&run)
-	return run, err
+	return one.Run(ctx, dir, steps)
 }

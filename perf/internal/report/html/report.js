@@ -310,10 +310,9 @@ function amplification(parent, runs) {
   const rank = (k) => (/^L\d/.test(k) ? 2 + +k.slice(1) : { wal: 0, flush: 1, blob: 20, manifest: 21 }[k] ?? 22);
   const keys = [...new Set(bars.flatMap((b) => b.a.rows.map(key)))].sort((p, q) => rank(p) - rank(q));
   const name = (k) => ({ wal: "WAL", flush: "flush", blob: "blob files", manifest: "manifest" })[k] || (/^L\d/.test(k) ? `compaction into ${k}` : k);
-  const most = Math.max(...bars.map((b) => Math.max(b.a.factor, b.a.kernel.comparable ? b.a.kernel.factor : 0, (b.p.predicted || {}).factor || 0)));
+  const most = Math.max(...bars.map((b) => Math.max(b.a.factor, b.a.kernel.comparable ? b.a.kernel.factor : 0)));
   const legend = keys.map((k) => [name(k), color(k)]);
   if (bars.some((b) => b.a.kernel.comparable)) legend.push(["the kernel's count", "var(--text)", "line"]);
-  if (bars.some((b) => b.p.predicted)) legend.push(["model prediction", "var(--bad)", "line dash"]);
   chart(parent, "Write amplification by cause and level", "bytes written per user byte, from the start of the phase until compactions have settled", legend, (w) => {
     const row = 47, left = 2, right = 52, h = bars.length * row + 38;
     const x = (v) => left + (v / (most * 1.02)) * (w - left - right);
@@ -334,8 +333,6 @@ function amplification(parent, runs) {
         at += v;
       }
       if (b.a.kernel.comparable) body += `<line x1="${x(b.a.kernel.factor).toFixed(1)}" x2="${x(b.a.kernel.factor).toFixed(1)}" y1="${y - 3}" y2="${y + 23}" stroke="var(--text)" stroke-width="2"><title>the kernel counted ${b.a.kernel.factor.toFixed(2)}</title></line>`;
-      const predicted = b.p.predicted;
-      if (predicted) body += `<line x1="${x(predicted.factor).toFixed(1)}" x2="${x(predicted.factor).toFixed(1)}" y1="${y - 3}" y2="${y + 23}" stroke="var(--bad)" stroke-width="2" stroke-dasharray="3 2"><title>the model predicts ${predicted.factor.toFixed(2)}</title></line>`;
       body += text(Math.max(x(at), b.a.kernel.comparable ? x(b.a.kernel.factor) : 0) + 7, y + 14.5, b.a.factor.toFixed(2), "start", "strong halo");
     });
     return svg(w, h, body);
