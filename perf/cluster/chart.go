@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"fmt"
 	"math"
 	"time"
@@ -10,16 +9,8 @@ import (
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
-// The layout of the chart, in pixels. Each engine has a panel with a logarithmic latency axis.
-const (
-	chartLeft, chartWidth, chartMargin = 56, 1000, 16
-	panelTop, plotHeight, panelHeight  = 64, 200, 288
-	// The axis reaches from 1 ms over this many powers of ten.
-	chartDecades = 4
-)
-
-// The colors are from the Okabe-Ito palette, which readers with color blindness can tell apart.
-const getColor, putColor, errorColor = "#0072b2", "#e69f00", "#d55e00"
+// The logarithmic latency axis reaches from 1 ms over this many powers of ten.
+const chartDecades = 4
 
 func scenarioChart(reports []*report) []byte {
 	if reports[0].Config.Scenario == upkeep {
@@ -31,76 +22,64 @@ func scenarioChart(reports []*report) []byte {
 // chart returns an SVG chart of the p99 latency in each second of the first round. It marks the
 // steps, and the share of the operations that did not succeed.
 func (r *report) chart() []byte {
-	var b bytes.Buffer
+	var panels []perfreport.Timeline
 	_, engines := r.names()
+	for _, engine := range engines {
+		panels = append(panels, r.timeline(engine))
+	}
+	return perfreport.TimelineChart("p99 latency in each second", panels)
+}
+
+// timeline returns the panel of one engine. Its steps line up with the same steps of Cambium.
+func (r *report) timeline(engine string) perfreport.Timeline {
+	t := perfreport.Timeline{Title: fmt.Sprintf("%s, %s for each step", engine, r.Config.Duration)}
+	for d := time.Millisecond; len(t.Ticks) <= chartDecades; d *= 10 {
+		t.Ticks = append(t.Ticks, perfreport.Mark{At: heightOf(d), Label: d.String()})
+	}
+	steps := r.firstRun(loadgen.Cambium).Steps
 	seconds := 1
-	for _, s := range r.firstRun(loadgen.Cambium).Steps {
+	for _, s := range steps {
 		seconds += len(s.Seconds)
 	}
-	for i, engine := range engines {
-		fmt.Fprintf(&b, "<g transform=\"translate(%d %d)\">\n", chartLeft, panelTop+i*panelHeight)
-		r.drawPanel(&b, engine, float64(chartWidth)/float64(seconds))
-		b.WriteString("</g>\n")
-	}
-	return perfreport.SVG("p99 latency in each second", chartLeft+chartWidth+chartMargin, len(engines)*panelHeight, b.Bytes())
-}
-
-// firstRun returns the results of an engine in the first round.
-func (r *report) firstRun(engine string) engineRun {
-	for _, run := range r.Runs {
-		if run.Engine == engine {
-			return run
-		}
-	}
-	return engineRun{}
-}
-
-// drawPanel draws the steps of one engine, below the same steps of Cambium. secondWidth is in
-// pixels.
-func (r *report) drawPanel(b *bytes.Buffer, engine string, secondWidth float64) {
-	fmt.Fprintf(b, `<text y="-44"><tspan font-weight="bold">%s</tspan><tspan dx="16">in each second:</tspan>`+
-		`<tspan dx="8" fill="%s">p99 of gets</tspan><tspan dx="8" fill="%s">p99 of puts</tspan>`+
-		`<tspan dx="8" fill="%s">share of errors, up to 100 %%</tspan></text>`+"\n", engine, getColor, putColor, errorColor)
-	for decade, d := 0, time.Millisecond; decade <= chartDecades; decade, d = decade+1, 10*d {
-		fmt.Fprintf(b, `<path d="M0 %.0fh%d" stroke="#ddd"/><text x="-6" y="%.0f" text-anchor="end">%s</text>`+"\n",
-			heightOf(d), chartWidth, heightOf(d)+4, d)
-	}
-	x, labels := 0.0, 0
-	for _, own := range r.firstRun(loadgen.Cambium).Steps {
+	failed := perfreport.Curve{Name: "share of errors, up to 100 %", Color: perfreport.Vermilion, Area: true}
+	puts := perfreport.Curve{Name: "p99 of puts in each second", Color: perfreport.Orange}
+	gets := perfreport.Curve{Name: "p99 of gets in each second", Color: perfreport.Blue}
+	left := 0.0
+	width := 1 / float64(seconds)
+	for _, own := range steps {
 		if results := r.stepResults(own.Name, engine); len(results) > 0 && len(own.Seconds) > 0 {
-			top := -8 - 14*(labels%2) // long names would overlap in one row
-			fmt.Fprintf(b, `<path d="M%.1f %dV%d" stroke="#999"/><text x="%.1f" y="%d">%s</text>`+"\n", x, top-10, plotHeight, x+3, top, own.Name)
-			drawStep(b, results[0], x, secondWidth)
-			labels++
+			t.Steps = append(t.Steps, perfreport.Mark{At: left, Label: own.Name})
+			results[0].plot(&failed, &puts, &gets, left, width)
 		}
-		x += float64(len(own.Seconds)) * secondWidth
+		left += float64(len(own.Seconds)) * width
 	}
-	fmt.Fprintf(b, `<text y="%d">%s for each step</text>`+"\n", plotHeight+16, r.Config.Duration)
+	t.Curves = []perfreport.Curve{failed, puts, gets}
+	return t
 }
 
-// drawStep draws the seconds of a step, starting at left.
-func drawStep(b *bytes.Buffer, m stepResult, left, secondWidth float64) {
-	var gets, puts []byte
+// plot adds the seconds of the step to the curves. The step starts at left, and each second has the
+// given width.
+func (m stepResult) plot(failed, puts, gets *perfreport.Curve, left, width float64) {
+	var putPoints, getPoints []perfreport.XY
 	for i, s := range m.Seconds {
-		x := left + float64(i)*secondWidth
+		x := left + float64(i)*width
 		if s.Errors > 0 {
-			height := max(2, plotHeight*min(1, float64(s.Errors)/m.Rate))
-			fmt.Fprintf(b, `<rect x="%.1f" y="%.1f" width="%.1f" height="%.1f" fill="%s" opacity="0.25"/>`+"\n",
-				x, plotHeight-height, secondWidth, height, errorColor)
-		}
-		if s.GetP99 > 0 {
-			gets = fmt.Appendf(gets, "%.1f,%.1f ", x+secondWidth/2, heightOf(s.GetP99))
+			share := min(max(float64(s.Errors)/m.Rate, 0.01), 1) // a single error must be visible
+			failed.Segments = append(failed.Segments, []perfreport.XY{{X: x, Y: share}, {X: x + width, Y: share}})
 		}
 		if s.PutP99 > 0 {
-			puts = fmt.Appendf(puts, "%.1f,%.1f ", x+secondWidth/2, heightOf(s.PutP99))
+			putPoints = append(putPoints, perfreport.XY{X: x + width/2, Y: heightOf(s.PutP99)})
+		}
+		if s.GetP99 > 0 {
+			getPoints = append(getPoints, perfreport.XY{X: x + width/2, Y: heightOf(s.GetP99)})
 		}
 	}
-	const line = `<polyline points="%s" fill="none" stroke="%s" stroke-width="1.5"/>` + "\n"
-	fmt.Fprintf(b, line+line, puts, putColor, gets, getColor)
+	puts.Segments = append(puts.Segments, putPoints)
+	gets.Segments = append(gets.Segments, getPoints)
 }
 
-// heightOf returns the y coordinate of a latency.
+// heightOf returns the position of a latency on the vertical axis, from 0 to 1.
 func heightOf(d time.Duration) float64 {
 	decades := math.Log10(float64(d) / float64(time.Millisecond))
-	return plotHeight * (1 - min(max(decades/chartDecades, 0), 1))
+	return min(max(decades/chartDecades, 0), 1)
 }

@@ -52,9 +52,10 @@ func (c *Command) Run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	text, out := io.Writer(c.Stdout), io.Writer(c.Stdout)
+	text := perfreport.NewText(c.Stdout)
+	out := io.Writer(c.Stdout)
 	if c.JSON == "-" {
-		text = c.Stderr
+		text = perfreport.NewText(c.Stderr)
 	} else if c.JSON != "" {
 		f, err := os.Create(c.JSON) // fail early if the path is not writable
 		if err != nil {
@@ -86,7 +87,7 @@ func (c *Command) Run(ctx context.Context) (err error) {
 		if rep.Fairness, err = fairness(b.cfg); err != nil {
 			return err
 		}
-		perfreport.NewText(text).Fairness(rep.Fairness, b.cfg.engines())
+		text.Fairness(rep.Fairness, b.cfg.engines())
 		if err := b.runRounds(ctx, rep); err != nil {
 			return err
 		}
@@ -112,7 +113,7 @@ func (c *Command) write(reports []*report, out io.Writer) error {
 	var problems []string
 	for _, rep := range reports {
 		if c.JSON != "" {
-			if err := rep.writeJSON(out); err != nil {
+			if err := perfreport.WriteJSON(out, rep); err != nil {
 				return fmt.Errorf("--json: %w", err)
 			}
 		}
@@ -142,16 +143,18 @@ func (c *Command) write(reports []*report, out io.Writer) error {
 // each report is preceded by its own.
 func writeSection(reports []*report, path, title string) error {
 	var tables strings.Builder
-	head, engines := *reports[0].head, reports[0].Config.engines()
+	text := perfreport.NewText(&tables)
+	head := perfreport.Report{Origin: reports[0].Origin}
+	engines := reports[0].Config.engines()
 	for _, r := range reports {
 		if len(reports) == 1 {
 			head.Fairness = r.Fairness
 		} else {
-			perfreport.NewText(&tables).Fairness(r.Fairness, engines)
+			text.Fairness(r.Fairness, engines)
 		}
-		r.print(&tables)
+		r.print(text)
 	}
-	printSizes(&tables, reports)
+	printSizes(text, reports)
 	return perfreport.WriteSection(path, title, head.Section(title, tables.String(), engines))
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/internal/tool/proc"
 	"github.com/cambiumdb/cambium/perf/internal/host"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // costs holds counts of work, summed over all servers. It lacks the counts that are unknown.
@@ -95,7 +95,7 @@ func (c costs) since(before costs) costs {
 }
 
 // printCosts prints the costs per successful operation, if any are known.
-func (r *report) printCosts(w io.Writer) {
+func (r *report) printCosts(t *perfreport.Text) {
 	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "disk reads/op", "fsyncs/op", "peer messages/op")
 	known := false
@@ -117,7 +117,6 @@ func (r *report) printCosts(w io.Writer) {
 		g.Row(step, engine, cell(diskReads), cell(fsyncs), cell(peerMessages))
 	})
 	if known {
-		fmt.Fprintf(w, "\nCosts  medians for all servers: reads of the whole device, fsyncs of WALs, and peer requests without their replies\n\n")
-		g.Print(w)
+		t.Table("Costs", "medians for all servers: reads of the whole device, fsyncs of WALs, and peer requests without their replies", g)
 	}
 }

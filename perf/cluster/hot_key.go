@@ -3,13 +3,12 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 const (
@@ -130,7 +129,7 @@ func (m stepResult) otherKeyErrors() int64 {
 }
 
 // hotKeys prints the steps that have a hot key.
-func (r *report) hotKeys(w io.Writer) {
+func (r *report) hotKeys(t *perfreport.Text) {
 	if !r.Config.HotKey {
 		return
 	}
@@ -145,6 +144,5 @@ func (r *report) hotKeys(w io.Writer) {
 			}
 		}
 	})
-	fmt.Fprintf(w, "\nHot key  one row per round; the latencies above are those of the other keys\n\n")
-	g.Print(w)
+	t.Table("Hot key", "one row per round; the latencies above are those of the other keys", g)
 }

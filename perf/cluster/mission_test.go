@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 func missionSample() *report {
@@ -79,7 +80,7 @@ func TestCosts(t *testing.T) {
 	r := missionSample()
 	r.Runs[0].Steps[0].Costs = after.since(costs{diskReads: 1000, fsyncs: 3e6})
 	var b bytes.Buffer
-	r.printCosts(&b)
+	r.printCosts(perfreport.NewText(&b))
 	require.Regexp(t, `healthy +cambium +0.70 +0.60 +-\n`, b.String())
 }
 

@@ -2,9 +2,7 @@ package cluster
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -12,7 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
-	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
 // schema identifies the JSON format of report. Adding a field keeps the version. Removing a field
@@ -21,17 +18,12 @@ const schema = "cambium.kvbench.cluster/2"
 
 // report is the result of `kvbench cluster`.
 type report struct {
-	Schema   string                 `json:"schema"`
-	Time     time.Time              `json:"time"`
-	Command  []string               `json:"command,omitempty"`
-	Build    results.Build          `json:"build"`
-	Machine  results.Machine        `json:"machine"`
+	Schema string `json:"schema"`
+	results.Origin
 	Config   Config                 `json:"config"`
 	Fairness []perfreport.Condition `json:"fairness,omitempty"`
 	Runs     []engineRun            `json:"runs"`
 	Verdicts []verdict              `json:"verdicts,omitempty"`
-
-	head *perfreport.Report
 }
 
 // engineRun holds the results of one engine in one round.
@@ -85,15 +77,17 @@ var ratioTargets = map[string]map[string]map[string]float64{
 const plainPutTarget = 0.8
 
 func newReport(cfg Config, command []string, dir string, now time.Time) *report {
-	head := perfreport.New("cluster", command, dir, workload.Config{}, now)
-	return &report{Schema: schema, Time: head.Time, Command: command, Build: head.Build, Machine: head.Machine, Config: cfg, head: head}
+	return &report{Schema: schema, Origin: results.NewOrigin(command, dir, now), Config: cfg}
 }
 
-// writeJSON writes the report as indented JSON.
-func (r *report) writeJSON(w io.Writer) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", "  ")
-	return e.Encode(r)
+// firstRun returns the results of an engine in the first round.
+func (r *report) firstRun(engine string) engineRun {
+	for _, run := range r.Runs {
+		if run.Engine == engine {
+			return run
+		}
+	}
+	return engineRun{}
 }
 
 // names returns the step names in the order of measurement, and the engines in configured order.

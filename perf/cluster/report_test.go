@@ -75,7 +75,7 @@ func sample() *report {
 
 func TestText(t *testing.T) {
 	var b bytes.Buffer
-	sample().print(&b)
+	sample().print(perfreport.NewText(&b))
 	const golden = "testdata/report.txt"
 	if os.Getenv("UPDATE") != "" {
 		require.NoError(t, os.WriteFile(golden, b.Bytes(), 0o666))

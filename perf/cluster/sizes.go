@@ -2,13 +2,13 @@ package cluster
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // configs returns one validated Config for each cluster size and number of keys.
@@ -57,7 +57,7 @@ func (c *Command) configs() (all []Config, err error) {
 }
 
 // printSizes compares the cost and the availability of the started Cambium clusters.
-func printSizes(w io.Writer, reports []*report) {
+func printSizes(t *perfreport.Text, reports []*report) {
 	if cfg := reports[0].Config; len(cfg.Endpoints) > 0 || cfg.Scenario == upkeep {
 		return
 	}
@@ -89,8 +89,7 @@ func printSizes(w io.Writer, reports []*report) {
 			g.Row(step, r.Config.Nodes, faults, cli.Count(int64(m.Throughput)), cpu, memory, largest, cli.Count(requests), share)
 		}
 	}
-	fmt.Fprintf(w, "\nCluster size  Cambium only; memory is resident at the end of the median round; requests are those of all rounds\n\n")
-	g.Print(w)
+	t.Table("Cluster size", "Cambium only; memory is resident at the end of the median round; requests are those of all rounds", g)
 }
 
 // successShare returns the number of requests, including those that an open loop could not start,

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 func TestSizesTable(t *testing.T) {
@@ -19,7 +20,7 @@ func TestSizesTable(t *testing.T) {
 		}
 	}
 	var b strings.Builder
-	printSizes(&b, []*report{small, large})
+	printSizes(perfreport.NewText(&b), []*report{small, large})
 	require.Regexp(t, `(?m)^ *put +3 +no +9,000 +80.* +- +- +189,000 +100\.0000 %$`, b.String())
 	require.Regexp(t, `(?m)^ *put-half +15 +yes +4,500 +80.* +4\S* MiB +3\S* MiB +94,506 +99\.9936 %$`, b.String())
 }

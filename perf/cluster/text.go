@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -15,30 +14,30 @@ import (
 )
 
 // print writes the report as human-readable tables.
-func (r *report) print(w io.Writer) {
+func (r *report) print(t *perfreport.Text) {
 	if r.Config.Scenario == upkeep {
-		r.printUpkeep(w)
+		r.printUpkeep(t)
 	} else {
-		r.printLoad(w)
+		r.printLoad(t)
 	}
-	r.verdicts(w)
+	r.verdicts(t)
 	for _, problem := range r.problems() {
-		fmt.Fprintf(w, "\nWRONG %s\n", problem)
+		t.Printf("\nWRONG %s\n", problem)
 	}
 }
 
 // printLoad writes the tables about the clients' operations.
-func (r *report) printLoad(w io.Writer) {
-	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s per step, %d round(s)\n",
+func (r *report) printLoad(t *perfreport.Text) {
+	t.Printf("%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s per step, %d round(s)\n",
 		cli.Count(int64(r.Config.Clients)), cli.Count(r.Config.Keys), keySize, cli.Bytes(int64(r.Config.ValueSize)),
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
-	r.throughput(w)
-	r.latencies(w)
-	r.printCosts(w)
-	r.pauses(w)
-	r.outcomes(w)
-	r.recoveries(w)
-	r.hotKeys(w)
+	r.throughput(t)
+	r.latencies(t)
+	r.printCosts(t)
+	r.pauses(t)
+	r.outcomes(t)
+	r.recoveries(t)
+	r.hotKeys(t)
 }
 
 // forEachRow calls row for every measured step and engine. It passes the step's name only for the
@@ -56,7 +55,7 @@ func (r *report) forEachRow(row func(name, engine string, list []stepResult)) {
 	}
 }
 
-func (r *report) throughput(w io.Writer) {
+func (r *report) throughput(t *perfreport.Text) {
 	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "loop", "ops/s", "lowest", "highest", "servers' CPU/op", "clients' CPU/op")
 	r.forEachRow(func(name, engine string, list []stepResult) {
@@ -72,15 +71,14 @@ func (r *report) throughput(w io.Writer) {
 		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)),
 			cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
 	})
-	fmt.Fprintf(w, "\nThroughput  the round with the median throughput; CPU time is the total of all servers\n\n")
-	g.Print(w)
+	t.Table("Throughput", "the round with the median throughput; CPU time is the total of all servers", g)
 }
 
 func perOp(cpu time.Duration, ops float64) string {
 	return cli.Seconds(time.Duration(float64(cpu) / ops))
 }
 
-func (r *report) latencies(w io.Writer) {
+func (r *report) latencies(t *perfreport.Text) {
 	g := cli.NewGrid(0, 1, 2)
 	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max")
 	r.forEachRow(func(name, engine string, list []stepResult) {
@@ -92,13 +90,11 @@ func (r *report) latencies(w io.Writer) {
 			}
 		}
 	})
-	fmt.Fprintf(w, "\nLatency  in an open loop, measured from each operation's scheduled start\n\n")
-	g.Print(w)
+	t.Table("Latency", "in an open loop, measured from each operation's scheduled start", g)
 }
 
 // pauses prints the scheduling pauses, which the machine itself adds to latencies.
-func (r *report) pauses(w io.Writer) {
-	fmt.Fprintf(w, "\nPauses  CPU time that the machine withheld from busy threads just before the servers started; worst round\n\n")
+func (r *report) pauses(t *perfreport.Text) {
 	_, engines := r.names()
 	g := cli.NewGrid(0, 1)
 	for _, engine := range engines {
@@ -110,10 +106,10 @@ func (r *report) pauses(w io.Writer) {
 		}
 		g.Row(engine, worst)
 	}
-	g.Print(w)
+	t.Table("Pauses", "CPU time that the machine withheld from busy threads just before the servers started; worst round", g)
 }
 
-func (r *report) outcomes(w io.Writer) {
+func (r *report) outcomes(t *perfreport.Text) {
 	g := cli.NewGrid(0, 1)
 	g.Row("step", "engine", "ok", "failed", "unknown", "not started", "stale", "missing", "siblings read",
 		"siblings created", "cas retries", "longest gap", "median gap")
@@ -136,13 +132,12 @@ func (r *report) outcomes(w io.Writer) {
 			cli.Count(sum.Missing), cli.Count(sum.Siblings), cli.Count(sum.SiblingsCreated),
 			cli.Count(sum.Retries), cli.Seconds(sum.MaxGap), cli.Seconds(sum.MedianGap))
 	})
-	fmt.Fprintf(w, "\nOutcomes  totals of all rounds; a gap is a client's longest time without a successful operation\n\n")
-	g.Print(w)
-	r.errors(w)
+	t.Table("Outcomes", "totals of all rounds; a gap is a client's longest time without a successful operation", g)
+	r.errors(t)
 	r.forEachRow(func(name, _ string, list []stepResult) {
 		for _, m := range list {
 			if m.Unsettled != nil {
-				fmt.Fprintf(w, "  %s: %s of %s keys have one value after a final put\n",
+				t.Printf("  %s: %s of %s keys have one value after a final put\n",
 					name, cli.Count(r.Config.Keys-*m.Unsettled), cli.Count(r.Config.Keys))
 			}
 		}
@@ -150,7 +145,7 @@ func (r *report) outcomes(w io.Writer) {
 }
 
 // errors prints the number of unsuccessful operations by reason, with an example.
-func (r *report) errors(w io.Writer) {
+func (r *report) errors(t *perfreport.Text) {
 	r.forEachRow(func(_, engine string, list []stepResult) {
 		reasons, example := map[string]int64{}, ""
 		for _, m := range list {
@@ -169,11 +164,11 @@ func (r *report) errors(w io.Writer) {
 			words = append(words, fmt.Sprintf("%s %s", reason, cli.Count(n)))
 		}
 		slices.Sort(words)
-		fmt.Fprintf(w, "  %s %s: %s; for example: %s\n", engine, list[0].Name, strings.Join(words, ", "), example)
+		t.Printf("  %s %s: %s; for example: %s\n", engine, list[0].Name, strings.Join(words, ", "), example)
 	})
 }
 
-func (r *report) recoveries(w io.Writer) {
+func (r *report) recoveries(t *perfreport.Text) {
 	if !slices.ContainsFunc(r.firstRun(loadgen.Cambium).Steps, func(m stepResult) bool { return m.Recovery != nil }) {
 		return
 	}
@@ -203,11 +198,10 @@ func (r *report) recoveries(w io.Writer) {
 	for _, e := range r.Config.Chaos {
 		events = append(events, e.String())
 	}
-	fmt.Fprintf(w, "\nRecovery  after %s; one row per round, timed from the end of the load\n\n", cmp.Or(strings.Join(events, ","), "each event"))
-	g.Print(w)
+	t.Table("Recovery", "after "+cmp.Or(strings.Join(events, ","), "each event")+"; one row per round, timed from the end of the load", g)
 }
 
-func (r *report) verdicts(w io.Writer) {
+func (r *report) verdicts(t *perfreport.Text) {
 	if len(r.Verdicts) == 0 {
 		return
 	}
@@ -226,6 +220,5 @@ func (r *report) verdicts(w io.Writer) {
 		}
 		g.Row(v.Step, v.Figure, number(v.Got), number(v.Low), number(v.High), v.want(), met)
 	}
-	fmt.Fprintf(w, "\nTargets  ratios are computed per round\n\n")
-	g.Print(w)
+	t.Table("Targets", "ratios are computed per round", g)
 }

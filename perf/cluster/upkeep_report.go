@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -54,16 +53,15 @@ func (r *report) upkeepVerdicts() (list []verdict) {
 	return list
 }
 
-func (r *report) printUpkeep(w io.Writer) {
-	fmt.Fprintf(w, "%s keys of %d bytes, values of %s, memory %s, %s operations per second\n",
+func (r *report) printUpkeep(t *perfreport.Text) {
+	t.Printf("%s keys of %d bytes, values of %s, memory %s, %s operations per second\n",
 		cli.Count(r.Config.Keys), keySize, cli.Bytes(int64(r.Config.ValueSize)), r.Config.Memory, &r.Config.Rate)
-	fmt.Fprintf(w, "\nUpkeep  including the load and the scrub; the time ends when the replicas have converged\n\n")
-	printEvents(w, r.firstRun(loadgen.Cambium).Steps...)
-	r.outcomes(w)
+	t.Table("Upkeep", "including the load and the scrub; the time ends when the replicas have converged", eventCosts(r.firstRun(loadgen.Cambium).Steps...))
+	r.outcomes(t)
 }
 
-// printEvents prints the total costs of each event, and those of each node.
-func printEvents(w io.Writer, events ...stepResult) {
+// eventCosts returns a table with the total costs of each event, and those of each node.
+func eventCosts(events ...stepResult) *cli.Grid {
 	g := cli.NewGrid(0)
 	g.Row("step", "stored", "read", "of stored", "written", "compacted", "CPU", "sent", "time", "peak RSS", "copied", "CPU s/GB")
 	cells := func(name string, n nodeCost) []any {
@@ -82,13 +80,13 @@ func printEvents(w io.Writer, events ...stepResult) {
 			g.Row(cells("  "+serverName(i), n)...)
 		}
 	}
-	g.Print(w)
+	return g
 }
 
 // upkeepSummary returns the progress message for an event.
 func (m stepResult) upkeepSummary() string {
 	var table strings.Builder
-	printEvents(&table, m)
+	eventCosts(m).Print(&table)
 	return fmt.Sprintf("\n%s  load: %d ok, %d failed, %d unknown, %d stale, %d missing, %d wrong\n",
 		&table, m.OK, m.Failed, m.Unknown, m.Stale, m.Missing, m.Wrong)
 }

@@ -143,7 +143,6 @@ var allowed = map[string][]string{
 		"distrib/api", "internal/tool/cli", "internal/tool/freeport", "internal/tool/inspect", "internal/tool/proc",
 		"internal/tool/results", "internal/base/sysinfo",
 		"perf/internal/child", "perf/internal/host", "perf/internal/loadgen", "perf/internal/report",
-		"perf/internal/workload",
 	},
 	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
 

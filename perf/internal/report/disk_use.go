@@ -1,9 +1,7 @@
 package report
 
 import (
-	"bytes"
 	"fmt"
-	"html"
 	"math/bits"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
@@ -23,12 +21,6 @@ func (t *Text) DiskUse(r *Report) {
 	grid.Print(t.w)
 }
 
-// The layout of the chart of disk use, in pixels.
-const (
-	diskLeft, diskWidth, diskRight = 72, 860, 20
-	diskTop, diskHeight, diskPanel = 36, 150, 216
-)
-
 // diskUseChart returns one panel for each engine. All panels have the same scale of bytes.
 func (r *Report) diskUseChart() []byte {
 	var peak int64
@@ -37,38 +29,37 @@ func (r *Report) diskUseChart() []byte {
 			peak = max(peak, p.Space.Peak, p.Space.Live)
 		}
 	}
-	var b bytes.Buffer
+	var panels []Timeline
 	for i, run := range r.Runs {
-		fmt.Fprintf(&b, `<g transform="translate(%d %d)">`+"\n", diskLeft, diskTop+i*diskPanel)
-		drawDiskUse(&b, run, peak, engineColors[i%len(engineColors)])
-		b.WriteString("</g>\n")
+		panels = append(panels, diskUseTimeline(run, peak, engineColors[i%len(engineColors)]))
 	}
-	return SVG("Disk use and live data over time", diskLeft+diskWidth+diskRight, len(r.Runs)*diskPanel, b.Bytes())
+	return TimelineChart("Disk use and live data over time", panels)
 }
 
-// drawDiskUse draws the disk use of a run as a line, and its live data as an area. All phases have
-// the same width, so that they line up for engines of different speeds.
-func drawDiskUse(b *bytes.Buffer, run Run, peak int64, color string) {
-	y := func(n int64) float64 { return diskHeight * (1 - float64(n)/float64(peak)) }
-	fmt.Fprintf(b, `<text y="-14"><tspan font-weight="bold">%s</tspan><tspan dx="16" fill="%s">disk use (line)</tspan>`+
-		`<tspan dx="16" fill="#666">live data (area)</tspan></text>`+"\n", html.EscapeString(run.Config.Engine), color)
+// diskUseTimeline shows the disk use of a run as a line, and its live data as an area. All phases
+// have the same width, so that they line up for engines of different speeds.
+func diskUseTimeline(run Run, peak int64, color string) Timeline {
+	t := Timeline{Title: run.Config.Engine}
+	y := func(n int64) float64 { return float64(n) / float64(peak) }
 	step := int64(1) << bits.Len64(uint64(peak/6))
 	for n := int64(0); n <= peak; n += step {
-		fmt.Fprintf(b, `<path d="M0 %.1fh%d" stroke="#ddd"/><text x="-6" y="%.1f" text-anchor="end">%s</text>`+"\n", y(n), diskWidth, y(n)+4, cli.Bytes(n))
+		t.Ticks = append(t.Ticks, Mark{y(n), cli.Bytes(n)})
 	}
-	var disk, live []byte
-	width := diskWidth / float64(len(run.Phases))
+	var disk, live []XY
+	width := 1 / float64(len(run.Phases))
 	for i, p := range run.Phases {
 		left := float64(i) * width
 		took := max(1, p.Series[len(p.Series)-1].At).Seconds()
-		fmt.Fprintf(b, `<path d="M%.1f 0V%d" stroke="#999"/><text x="%.1f" y="%d" text-anchor="middle">%s, %.1f s</text>`+"\n",
-			left, diskHeight, left+width/2, diskHeight+16, p.Workload, took)
+		t.Steps = append(t.Steps, Mark{left, fmt.Sprintf("%s, %.1f s", p.Workload, took)})
 		for _, point := range p.Series {
 			x := left + width*point.At.Seconds()/took
-			disk = fmt.Appendf(disk, " %.1f,%.1f", x, y(point.Disk))
-			live = fmt.Appendf(live, " %.1f,%.1f", x, y(point.Live))
+			disk = append(disk, XY{x, y(point.Disk)})
+			live = append(live, XY{x, y(point.Live)})
 		}
 	}
-	fmt.Fprintf(b, `<path d="M0,%d%sV%dz" fill="#666" opacity="0.25"/>`+"\n", diskHeight, live, diskHeight)
-	fmt.Fprintf(b, `<path d="M0,%d%s" fill="none" stroke="%s" stroke-width="1.5"/>`+"\n", diskHeight, disk, color)
+	t.Curves = []Curve{
+		{Name: "live data (area)", Color: "#666", Area: true, Segments: [][]XY{live}},
+		{Name: "disk use (line)", Color: color, Segments: [][]XY{disk}},
+	}
+	return t
 }

@@ -1,5 +1,6 @@
 // Package report defines the results of kvbench's engine benchmarks. It formats them as text, JSON,
-// HTML, Markdown and Go benchmark lines, and compares them between engines.
+// HTML, Markdown and Go benchmark lines, and compares them between engines. The cluster benchmark
+// has its own results, but renders them with the tables and charts of this package.
 //
 //	r := report.New("run", os.Args, dir, cfg, time.Now())
 //	r.Runs = append(r.Runs, run)

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
@@ -121,7 +122,6 @@ func (t *Text) Ratios(ratios []Ratio) {
 		return
 	}
 	first := ratios[0]
-	t.Printf("\n%s  ratio within each round, median of %d round(s)\n\n", t.paint(bold, first.Engine+" compared with the best peer"), first.Rounds)
 	g := cli.NewGrid(0)
 	g.Row("workload", "metric", first.Engine, "best peer", "", "ratio", "lowest", "highest", "")
 	last := ""
@@ -141,7 +141,7 @@ func (t *Text) Ratios(ratios []Ratio) {
 		format := m.format
 		g.Row(name, m.title(r.Op), format(r.Value), r.Best, format(r.Peer), twoDecimals(r.Ratio), twoDecimals(r.Low), twoDecimals(r.High), verdict)
 	}
-	g.Print(t.w)
+	t.Table(first.Engine+" compared with the best peer", fmt.Sprintf("ratio within each round, median of %d round(s)", first.Rounds), g)
 }
 
 // Fairness prints the table of conditions. A condition takes one line if it is the same for all

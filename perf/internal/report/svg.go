@@ -8,8 +8,10 @@ import (
 	"slices"
 )
 
-// engineColors is the Okabe-Ito palette, which readers with color blindness can tell apart.
-var engineColors = []string{"#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00"}
+// The colors are from the Okabe-Ito palette, which readers with color blindness can tell apart.
+const Blue, Orange, Vermilion = "#0072b2", "#e69f00", "#d55e00"
+
+var engineColors = []string{Blue, Orange, "#009e73", "#cc79a7", "#56b4e9", Vermilion}
 
 // WriteSVG writes the chart of a report of the kind "space" or "growth".
 func (r *Report) WriteSVG(w io.Writer) error {
@@ -21,8 +23,8 @@ func (r *Report) WriteSVG(w io.Writer) error {
 	return err
 }
 
-// SVG returns a document with the given elements on a white background.
-func SVG(title string, width, height int, body []byte) []byte {
+// svgDocument returns a document with the given elements on a white background.
+func svgDocument(title string, width, height int, body []byte) []byte {
 	return fmt.Appendf(nil,
 		`<svg xmlns="http://www.w3.org/2000/svg" width="%[1]d" height="%[2]d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="11">
 <title>%[3]s</title>
@@ -94,5 +96,5 @@ func BarChart(title string, series []string, labelWidth int, panels []Panel) []b
 			text(x+labelWidth+int(width)+4, y, "normal", bar.Text)
 		}
 	}
-	return SVG(title, 2*margin+min(perRow, len(panels))*panelWidth, y+margin, b.Bytes())
+	return svgDocument(title, 2*margin+min(perRow, len(panels))*panelWidth, y+margin, b.Bytes())
 }

@@ -51,6 +51,12 @@ func (t *Text) Header(lines ...string) {
 	t.Printf("\n")
 }
 
+// Table prints a grid below a heading, which consists of a bold title and a note.
+func (t *Text) Table(title, note string, g *cli.Grid) {
+	t.Printf("\n%s  %s\n\n", t.paint(bold, title), note)
+	g.Print(t.w)
+}
+
 // Phase prints the results of one workload: throughput, latency, stalls, bytes written by cause,
 // space, read costs and memory.
 func (t *Text) Phase(p Phase) {

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"fmt"
 	"math"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
@@ -82,8 +83,6 @@ func (t *Text) Verdicts(verdicts []Verdict) {
 	if len(verdicts) == 0 {
 		return
 	}
-	t.Printf("\n%s  Cambium's policy with the lowest write amplification at no more space; the target ratio is at most %.2f\n\n",
-		t.paint(bold, "Comparison with each peer"), targetRatio)
 	g := cli.NewGrid(0)
 	g.Row("", "step", "space at", "space", "write amp", "best policy", "space", "write amp", "ratio", "met")
 	last, step := "", ""
@@ -107,7 +106,8 @@ func (t *Text) Verdicts(verdicts []Verdict) {
 		}
 		g.Row(row...)
 	}
-	g.Print(t.w)
+	t.Table("Comparison with each peer",
+		fmt.Sprintf("Cambium's policy with the lowest write amplification at no more space; the target ratio is at most %.2f", targetRatio), g)
 	met := 0
 	for _, v := range verdicts {
 		if v.Met {
