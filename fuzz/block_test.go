@@ -9,13 +9,13 @@ import (
 )
 
 func FuzzBlock(f *testing.F) {
-	for _, hashed := range []bool{false, true} {
-		b := block.NewDataBuilder(4, hashed)
-		for _, k := range seedKeys(20) {
-			b.Add(ikey.Make(k, 9, ikey.KindSet).Encode(nil), k)
-		}
-		f.Add(bytes.Clone(b.Finish()), []byte("key0042"))
+	b := block.NewBuilder(4)
+	for _, k := range seedKeys(20) {
+		b.Add(ikey.Make(k, 9, ikey.KindSet).Encode(nil), k)
 	}
+	f.Add(bytes.Clone(b.Finish()), []byte("key0042"))
+	const hashed = "\x00\x09\x01a\x01\x00\x00\x00\x00\x00\x00\x00v" + "\x00\x00\x00\x00" + "\x00\x01\x00" + "\x01\x00\x00\x80"
+	f.Add([]byte(hashed), []byte("a"))
 	const separated = "\x00\x09\x01\x00a\x01\x00\x00\x00\x00\x00\x00\x00" + "v" + "\x00\x00\x00\x00\x0d\x00\x00\x00\x01\x00\x00\x10"
 	f.Add([]byte(separated), []byte("a"))
 	f.Fuzz(func(t *testing.T, b, key []byte) {
@@ -24,7 +24,7 @@ func FuzzBlock(f *testing.F) {
 			exerciseRawBlock(t, b)
 		})
 		exerciseTable(t, assemble(tableBlocks{data: append([]byte{}, b...)}))
-		blockRoundTrip(t, b, len(key)%2 == 0)
+		blockRoundTrip(t, b)
 	})
 }
 
@@ -79,9 +79,9 @@ func exerciseRawBlock(t *testing.T, b []byte) {
 }
 
 // blockRoundTrip builds a block from keys derived from b, and reads it back.
-func blockRoundTrip(t *testing.T, b []byte, hashed bool) {
+func blockRoundTrip(t *testing.T, b []byte) {
 	keys := sortedKeys(b)
-	w := block.NewDataBuilder(1+len(b)%20, hashed)
+	w := block.NewBuilder(1 + len(b)%20)
 	for _, k := range keys {
 		w.Add(ikey.Make(k, 7, ikey.KindSet).Encode(nil), k)
 	}

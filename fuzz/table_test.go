@@ -53,7 +53,7 @@ func withoutChecksums(table []byte) []byte {
 func FuzzTable(f *testing.F) {
 	for _, o := range []sstable.WriterOptions{
 		{},
-		{BlockSize: 200, BitsPerKey: 10, HashIndex: true},
+		{BlockSize: 200, BitsPerKey: 10},
 		{BlockSize: 300, Compression: block.Snappy, RestartInterval: 3},
 		{BlockSize: 300, Compression: block.Zstd, BitsPerKey: 5},
 		{BlockSize: 50, BitsPerKey: 30, PartitionSize: 70},
@@ -141,7 +141,7 @@ func walkTable(t *testing.T, r *sstable.Reader) {
 	fail(it.Close())
 	rangedel.NewSet(r.Order(), r.RangeDels()).Cover([]byte("c"), ikey.MaxSeq)
 	_ = r.Properties()
-	fail(r.Sample([]float64{0, 0.5, 0.99}, &sstable.WriterOptions{HashIndex: true}, func(ikey.Key, []byte, float64) {}))
+	fail(r.Sample([]float64{0, 0.5, 0.99}, &sstable.WriterOptions{}, func(ikey.Key, []byte, float64) {}))
 	_, err := r.Layout(100)
 	fail(err)
 	if steps < maxSteps/4 { // too slow if thousands of index entries refer to one block
@@ -158,7 +158,7 @@ type tableBlocks struct{ data, index, filter, properties []byte }
 func assemble(p tableBlocks) []byte {
 	key := ikey.Make([]byte("key"), 5, ikey.KindSet).Encode(nil)
 	if p.data == nil {
-		b := block.NewDataBuilder(16, false)
+		b := block.NewBuilder(16)
 		b.Add(key, []byte("value"))
 		p.data = b.Finish()
 	}

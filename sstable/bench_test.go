@@ -95,34 +95,32 @@ func BenchmarkWrite(b *testing.B) {
 
 func BenchmarkGet(b *testing.B) {
 	const n = 100_000
-	for _, hash := range []bool{false, true} {
-		f := benchTable(b, n, WriterOptions{BitsPerKey: 10, HashIndex: hash})
-		c := cache.New(256 << 20)
-		r, err := Open(f, ReaderOptions{Cache: c, FileNum: 1})
+	f := benchTable(b, n, WriterOptions{BitsPerKey: 10})
+	c := cache.New(256 << 20)
+	r, err := Open(f, ReaderOptions{Cache: c, FileNum: 1})
+	require.NoError(b, err)
+	var key []byte
+	for i := range n {
+		v, _, err := r.Get(benchKey(key, 2*i), ikey.MaxSeq)
 		require.NoError(b, err)
-		var key []byte
-		for i := range n {
-			v, _, err := r.Get(benchKey(key, 2*i), ikey.MaxSeq)
-			require.NoError(b, err)
-			v.Release()
-		}
-		for _, absent := range []int{0, 1} {
-			b.Run(fmt.Sprintf("hash=%v/absent=%d", hash, absent), func(b *testing.B) {
-				b.ReportAllocs()
-				rnd := rand.New(rand.NewPCG(1, 1))
-				for b.Loop() {
-					key = benchKey(key, 2*rnd.IntN(n)+absent)
-					v, _, err := r.Get(key, ikey.MaxSeq)
-					if err != nil {
-						b.Fatal(err)
-					}
-					v.Release()
-				}
-			})
-		}
-		require.NoError(b, r.Close())
-		c.Close()
+		v.Release()
 	}
+	for _, absent := range []int{0, 1} {
+		b.Run(fmt.Sprintf("absent=%d", absent), func(b *testing.B) {
+			b.ReportAllocs()
+			rnd := rand.New(rand.NewPCG(1, 1))
+			for b.Loop() {
+				key = benchKey(key, 2*rnd.IntN(n)+absent)
+				v, _, err := r.Get(key, ikey.MaxSeq)
+				if err != nil {
+					b.Fatal(err)
+				}
+				v.Release()
+			}
+		})
+	}
+	require.NoError(b, r.Close())
+	c.Close()
 }
 
 func BenchmarkIterate(b *testing.B) {

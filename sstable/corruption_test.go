@@ -79,7 +79,7 @@ func smallTable(t testing.TB, comp block.Compression) ([]byte, content) {
 	c := numbered(40, 30)
 	c.points[3] = pair{ikey.Make(c.points[3].key.User, 4, ikey.KindDelete), ""}
 	c.ranges = []rangedel.Tombstone{{Start: []byte("key000010"), End: []byte("key000012"), Seq: 99}}
-	fs, name := tableOf(t, c, WriterOptions{BlockSize: 200, BitsPerKey: 10, HashIndex: true, Compression: comp, PartitionSize: partitionSize})
+	fs, name := tableOf(t, c, WriterOptions{BlockSize: 200, BitsPerKey: 10, Compression: comp, PartitionSize: partitionSize})
 	return fileBytes(t, fs, name), c
 }
 

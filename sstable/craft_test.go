@@ -36,7 +36,7 @@ func craftTable(t *testing.T, text string, edit func(*Properties)) []byte {
 		}
 		sep, keys, ok := strings.Cut(line, ":")
 		require.True(t, ok)
-		b := block.NewDataBuilder(2, false)
+		b := block.NewBuilder(2)
 		for _, k := range strings.Fields(keys) {
 			b.Add(parseKey(t, k).Encode(nil), []byte("v"))
 			p.NumEntries++

@@ -60,7 +60,7 @@ func blockShrink(it *block.Iter, h block.Handle, target *WriterOptions) (float64
 	if target == nil {
 		return 0, nil
 	}
-	b := block.NewDataBuilder(target.withDefaults().RestartInterval, target.HashIndex)
+	b := block.NewBuilder(target.withDefaults().RestartInterval)
 	var key []byte
 	for ok := it.First(); ok; ok = it.Next() {
 		key = ikey.Make(it.Key().User, 0, it.Key().Kind()).Encode(key[:0])

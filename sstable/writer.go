@@ -34,9 +34,6 @@ type WriterOptions struct {
 	// bytes. A Reader then keeps only a small top level in memory, and reads the partitions through
 	// the cache.
 	PartitionSize int
-	// HashIndex adds RocksDB's hash index to data blocks. It replaces the binary search of a point
-	// lookup with one probe, and costs about 1.33 bytes per entry.
-	HashIndex bool
 	// External produces a table for ingestion (RocksDB's external table, version 2). Each user key
 	// may occur only once, and every sequence number must be 0. The ingesting database assigns one
 	// sequence number to all entries.
@@ -77,7 +74,7 @@ func (o WriterOptions) withDefaults() WriterOptions {
 		o.RestartInterval = 16
 	}
 	if !o.Order.Distinct() { // RocksDB would miss keys with different bytes
-		o.BitsPerKey, o.HashIndex = 0, false
+		o.BitsPerKey = 0
 	}
 	if o.checksum == 0 {
 		o.checksum = block.ChecksumCRC32C
@@ -136,7 +133,7 @@ func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 	wr := &Writer{
 		out:    w,
 		opts:   opts,
-		data:   block.NewDataBuilder(opts.RestartInterval, opts.HashIndex),
+		data:   block.NewBuilder(opts.RestartInterval),
 		ranges: block.NewBuilder(1),
 		filter: newFilterBuilder(opts.BitsPerKey),
 		comp:   compressor{preferred: opts.Compression, adaptive: opts.AdaptiveCompression, reuse: opts.Reuse},

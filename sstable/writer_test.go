@@ -131,7 +131,6 @@ func TestRoundTrip(t *testing.T) {
 				block.LZ4, block.LZ4HC, block.Zstd}).Draw(t, "compression"),
 			BitsPerKey:     rapid.SampledFrom([]float64{0, 1, 10, 33.3}).Draw(t, "bits"),
 			PartitionSize:  rapid.SampledFrom([]int{0, 0, 1, 70, 300, 4096}).Draw(t, "partition"),
-			HashIndex:      rapid.Bool().Draw(t, "hash"),
 			UserProperties: map[string]string{"a.user": "property"},
 			checksum: rapid.SampledFrom([]block.ChecksumType{block.ChecksumCRC32C, block.ChecksumXXHash32,
 				block.ChecksumXXHash64, block.ChecksumXXH3}).Draw(t, "checksum"),
@@ -308,7 +307,7 @@ func testSstDump(t *testing.T) {
 		for name, content := range map[string]content{"plain": c, "versions": many, "ranges": onlyRanges, "big": big, "long": long} {
 			i++
 			o := WriterOptions{
-				Compression: comp, BitsPerKey: 10, HashIndex: i%2 == 0, BlockSize: []int{4096, 65536}[i/2%2],
+				Compression: comp, BitsPerKey: 10, BlockSize: []int{4096, 65536}[i/2%2],
 				DBID: "db", sessionID: "ABCDEFGHIJKLMNOPQRST", FileNumber: 7, CreationTime: 1700000000,
 				checksum: block.ChecksumType(1 + i%4), PartitionSize: []int{0, 100, 4096}[i%3],
 			}
@@ -547,7 +546,7 @@ func TestNoAllocations(t *testing.T) {
 	if invariants.Enabled {
 		limit = 20 // the race detector empties pools at random
 	}
-	fs, name := tableOf(t, numbered(2000, 100), WriterOptions{BitsPerKey: 10, HashIndex: true})
+	fs, name := tableOf(t, numbered(2000, 100), WriterOptions{BitsPerKey: 10})
 	c := cache.New(8 << 20)
 	defer c.Close()
 	r := openFile(t, fs, name, ReaderOptions{Cache: c, FileNum: 1})

@@ -5,7 +5,7 @@
 // The package is importable but carries no compatibility promise: its API may change in any
 // release. Applications should use package engine.
 //
-//	b := block.NewDataBuilder(16, false)
+//	b := block.NewBuilder(16)
 //	b.Add(key, value)
 //	payload, err := block.Compress(nil, b.Finish(), block.Zstd, 0, nil)
 //	stored := block.AppendTrailer(payload, block.Zstd, block.ChecksumCRC32C)

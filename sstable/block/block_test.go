@@ -235,6 +235,29 @@ func TestRocksHash(t *testing.T) {
 	require.Equal(t, uint32(3168152998), RocksHash([]byte("\x17"), 0xbc9f1d34))
 }
 
+// withHashIndex returns a copy of a small data block with the hash index that RocksDB would add.
+func withHashIndex(t require.TestingT, data []byte) []byte {
+	var it Iter
+	require.NoError(t, it.Init(data, Origin{}))
+	restarts := data[len(data)-4-4*it.restarts:]
+	buckets := bytes.Repeat([]byte{hashEmpty}, 4*it.restarts|1)
+	restart := 0
+	for ok := it.First(); ok; ok = it.Next() {
+		if next := restart + 1; next < it.restarts && it.off == int(binary.LittleEndian.Uint32(restarts[4*next:])) {
+			restart = next
+		}
+		switch b := &buckets[RocksHash(it.Key().User, hashSeed)%uint32(len(buckets))]; *b {
+		case hashEmpty, byte(restart):
+			*b = byte(restart)
+		default:
+			*b = hashCollision
+		}
+	}
+	out := append(bytes.Clone(data[:len(data)-4]), buckets...)
+	out = binary.LittleEndian.AppendUint16(out, uint16(len(buckets)))
+	return binary.LittleEndian.AppendUint32(out, uint32(it.restarts)|hashIndexBit)
+}
+
 // TestDataBlock compares the iterator with a sorted list, with and without a hash index.
 func TestDataBlock(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -250,12 +273,15 @@ func TestDataBlock(t *testing.T) {
 		}
 		sort.Slice(keys, func(i, j int) bool { return ikey.Bytewise.CompareKeys(keys[i], keys[j]) < 0 })
 		hashed := rapid.Bool().Draw(t, "hashed")
-		b := NewDataBuilder(rapid.IntRange(1, 6).Draw(t, "interval"), hashed)
+		b := NewBuilder(rapid.IntRange(1, 6).Draw(t, "interval"))
 		for _, k := range keys {
 			b.Add(k.Encode(nil), []byte(k.String()))
 		}
 		require.Equal(t, len(keys), b.entries)
 		data := b.Finish()
+		if hashed {
+			data = withHashIndex(t, data)
+		}
 		var it Iter
 		require.NoError(t, it.Init(data, Origin{}))
 		require.Equal(t, hashed, it.buckets > 0)
@@ -358,11 +384,11 @@ func TestIndexDelta(t *testing.T) {
 
 // FuzzBlock runs all three iterators over arbitrary bytes.
 func FuzzBlock(f *testing.F) {
-	b := NewDataBuilder(2, true)
+	b := NewBuilder(2)
 	for i := range 9 {
 		b.Add(ikey.Make([]byte{byte(i)}, 1, ikey.KindSet).Encode(nil), []byte("value"))
 	}
-	f.Add(append([]byte(nil), b.Finish()...))
+	f.Add(withHashIndex(f, b.Finish()))
 	f.Add([]byte{0, 8, 0, 1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 1, 0, 0, 0})
 	f.Fuzz(func(t *testing.T, data []byte) { exerciseBlock(data) })
 }
@@ -408,11 +434,11 @@ func exerciseBlock(data []byte) {
 // TestGarbageBlocks runs all three iterators over randomly corrupted blocks.
 func TestGarbageBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(4, 4))
-	b := NewDataBuilder(3, true)
+	b := NewBuilder(3)
 	for i := range 20 {
 		b.Add(ikey.Make([]byte{byte(i)}, 1, ikey.KindSet).Encode(nil), []byte("value"))
 	}
-	good := b.Finish()
+	good := withHashIndex(t, b.Finish())
 	for range 20000 {
 		bad := append([]byte(nil), good...)
 		for range 1 + rnd.IntN(5) {
@@ -424,7 +450,7 @@ func TestGarbageBlocks(t *testing.T) {
 
 func TestFinishLeavesRoomForTrailer(t *testing.T) {
 	for size := range 5000 {
-		b := NewDataBuilder(16, size%2 == 0)
+		b := NewBuilder(16)
 		b.Add(make([]byte, 9), make([]byte, size))
 		raw := b.Finish()
 		require.GreaterOrEqual(t, cap(raw)-len(raw), TrailerLen)
