@@ -16,9 +16,9 @@
 //		busy.Release(plan)
 //	}
 //
-// There are three policies: NewLeveled, NewTiered and NewLazyLeveled. PickDeleteOnly,
-// Garbage.Pick, PickBlobGC, PickSmallFiles and Manual make plans that are independent of the
-// policy. The scripts in testdata show examples. Damage describes a tree with corrupt files.
+// There are two policies: NewLeveled and NewTiered. PickDeleteOnly, Garbage.Pick, PickBlobGC,
+// PickSmallFiles and Manual make plans that are independent of the policy. The scripts in testdata
+// show examples. Damage describes a tree with corrupt files.
 //
 // # Errors
 //
@@ -97,14 +97,13 @@ type Options struct {
 	// be at most Env.BlobFileBytes and a sixteenth of TargetFileBytes. The default is 1/64 of the
 	// latter.
 	SmallFileBytes int64
-	// MaxRuns is the number of sorted runs that the tiered and lazy leveled policies allow,
-	// counting each L0 table as a run. The tree can exceed it while compactions are running. A
-	// higher value reduces write amplification, but point reads must check more tables. See
-	// NewTiered and NewLazyLeveled for the defaults.
+	// MaxRuns is the number of sorted runs that the tiered policy allows, counting each L0 table as
+	// a run. The tree can exceed it while compactions are running. A higher value reduces write
+	// amplification, but point reads must check more tables. The default is 14.
 	MaxRuns int
-	// MaxSpace is the maximum size of the whole tree under the tiered and lazy leveled policies, as
-	// a multiple of the size of the last level. A higher value trades disk space for lower write
-	// amplification. See NewTiered and NewLazyLeveled for the defaults.
+	// MaxSpace is the maximum size of the whole tree under the tiered policy, as a multiple of the
+	// size of the last level. A higher value trades disk space for lower write amplification. The
+	// default is 1.6.
 	MaxSpace float64
 }
 

@@ -15,7 +15,7 @@ import (
 )
 
 // policies maps a policy name to its constructor.
-var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": NewTiered, "lazy": NewLazyLeveled}
+var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": NewTiered}
 
 // TestPickScript checks the plans that are picked for the trees in the scripts. The commands are:
 //

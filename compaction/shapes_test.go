@@ -87,9 +87,6 @@ func TestShapes(t *testing.T) {
 		{"tiered", 1, 5.4, 6.6, 1.85, 1.65, 12.5, 16},
 		{"tiered", 4, 4.1, 4.8, 1.85, 1.65, 12.6, 16},
 		{"tiered", 16, 3.1, 3.8, 1.85, 1.65, 8.5, 16},
-		{"lazy", 1, 7.0, 7.7, 2.0, 1.23, 11.5, 16},
-		{"lazy", 4, 6.2, 6.75, 1.6, 1.23, 9.5, 12},
-		{"lazy", 16, 4.6, 6.7, 1.8, 1.23, 6, 10},
 	} {
 		t.Run(fmt.Sprintf("%s/%d", c.name, c.merged), func(t *testing.T) {
 			const scale = 10
@@ -112,27 +109,23 @@ func TestShapes(t *testing.T) {
 }
 
 // TestShapesWithBacklog writes faster than compaction can keep up, as a benchmark does. After the
-// writes stop, the tiered policies must compact only to satisfy MaxSpace, and must not free levels
+// writes stop, the tiered policy must compact only to satisfy MaxSpace, and must not free levels
 // that no new run needs.
 func TestShapesWithBacklog(t *testing.T) {
-	for name, overwrite := range map[string]float64{"tiered": 3.9, "lazy": 4.45} {
-		t.Run(name, func(t *testing.T) {
-			const scale = 4
-			s := deepShape(scale, 16)
-			s.lead = 1.2
-			w := newCostModel(policies[name](deepOptions(scale, 16)), s)
-			_, over := w.loadAndOverwrite(rand.New(rand.NewSource(1)))
-			t.Log(over)
-			require.Less(t, over.amp, overwrite)
-		})
-	}
+	const scale = 4
+	s := deepShape(scale, 16)
+	s.lead = 1.2
+	w := newCostModel(NewTiered(deepOptions(scale, 16)), s)
+	_, over := w.loadAndOverwrite(rand.New(rand.NewSource(1)))
+	t.Log(over)
+	require.Less(t, over.amp, 3.9)
 }
 
 // BenchmarkShapes simulates deepShape at full size:
 //
 //	go test -run - -bench Shapes -benchtime 1x -v
 func BenchmarkShapes(b *testing.B) {
-	for _, name := range []string{"leveled", "tiered", "lazy"} {
+	for _, name := range []string{"leveled", "tiered"} {
 		for _, merged := range []int{1, 4, 16} {
 			b.Run(fmt.Sprintf("%s/%d", name, merged), func(b *testing.B) {
 				for range b.N {

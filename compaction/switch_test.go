@@ -18,7 +18,7 @@ import (
 // TestSwitching alternates the policies on one tree and mixes in random plans. Each policy must
 // finish compacting whatever tree it inherits, and reads at every snapshot must not change.
 func TestSwitching(t *testing.T) {
-	names := []string{"leveled", "tiered", "lazy"}
+	names := []string{"leveled", "tiered"}
 	for seed := range int64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewSource(seed))
@@ -27,7 +27,7 @@ func TestSwitching(t *testing.T) {
 			tr := newTree(t, o)
 			tr.vary(seed)
 			for turn := range 18 {
-				tr.policy = policies[names[(int(seed)+turn*(1+int(seed)%2))%len(names)]](o)
+				tr.policy = policies[names[(int(seed)+turn)%len(names)]](o)
 				for range 1 + rng.Intn(6) {
 					tr.workload(rng, 20+rng.Intn(120), 400, 150)
 					_, err := tr.flush()
@@ -72,32 +72,27 @@ func TestSwitching(t *testing.T) {
 	}
 }
 
-// TestTieredLimits checks that a fully compacted tree respects MaxRuns and MaxSpace under both
-// tiered policies.
+// TestTieredLimits checks that a fully compacted tree respects MaxRuns and MaxSpace.
 func TestTieredLimits(t *testing.T) {
-	for name, make := range map[string]func(Options) Policy{"tiered": NewTiered, "lazy": NewLazyLeveled} {
-		t.Run(name, func(t *testing.T) {
-			rng := rand.New(rand.NewSource(3))
-			o := Options{TargetFileBytes: 2 << 10, MaxRuns: 10, MaxSpace: 1.4}
-			tr := newTree(t, o)
-			tr.policy = make(o)
-			for range 120 {
-				tr.workload(rng, 150, 2000, 1)
-				_, err := tr.flush()
-				require.NoError(t, err)
-				tr.compactUntilIdle()
-				require.LessOrEqual(t, runsOf(tr.v), 10)
-				require.Empty(t, tr.v.Levels[1])
-				base := tr.v.LevelBytes(bottom)
-				var upper int64
-				for level := 1; level < bottom; level++ {
-					upper += tr.v.LevelBytes(level)
-				}
-				if upper > 0 {
-					require.LessOrEqual(t, float64(tr.bytes()), 1.4*float64(base))
-				}
-			}
-			tr.check()
-		})
+	rng := rand.New(rand.NewSource(3))
+	o := Options{TargetFileBytes: 2 << 10, MaxRuns: 10, MaxSpace: 1.4}
+	tr := newTree(t, o)
+	tr.policy = NewTiered(o)
+	for range 120 {
+		tr.workload(rng, 150, 2000, 1)
+		_, err := tr.flush()
+		require.NoError(t, err)
+		tr.compactUntilIdle()
+		require.LessOrEqual(t, runsOf(tr.v), 10)
+		require.Empty(t, tr.v.Levels[1])
+		base := tr.v.LevelBytes(bottom)
+		var upper int64
+		for level := 1; level < bottom; level++ {
+			upper += tr.v.LevelBytes(level)
+		}
+		if upper > 0 {
+			require.LessOrEqual(t, float64(tr.bytes()), 1.4*float64(base))
+		}
 	}
+	tr.check()
 }

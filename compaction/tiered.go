@@ -6,8 +6,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
-// tiered is the policy that lets sorted runs accumulate and merges several at a time. NewTiered and
-// NewLazyLeveled both return it, with different limits on the data above the last level.
+// tiered is the policy that lets sorted runs accumulate and merges several at a time.
 //
 // A compaction of L0 produces one run, which goes to the deepest free level above the older runs.
 // The newest runs are thus the L0 tables and the older runs are L1 to L6, so RocksDB can open the
@@ -29,25 +28,13 @@ import (
 type tiered struct{ o Options }
 
 // NewTiered returns the tiered policy. It has the lowest write amplification, at the cost of more
-// sorted runs to read and more disk space. MaxRuns defaults to 14 and MaxSpace to 1.6.
+// sorted runs to read and more disk space.
 func NewTiered(o Options) Policy {
 	if o.MaxRuns <= 0 {
 		o.MaxRuns = 14
 	}
 	if o.MaxSpace <= 1 {
 		o.MaxSpace = 1.6
-	}
-	return &tiered{o.withDefaults()}
-}
-
-// NewLazyLeveled returns the lazy leveled policy, which keeps most data in the last level and uses
-// tiering above it. MaxRuns defaults to 8 and MaxSpace to 1.15.
-func NewLazyLeveled(o Options) Policy {
-	if o.MaxRuns <= 0 {
-		o.MaxRuns = 8
-	}
-	if o.MaxSpace <= 1 {
-		o.MaxSpace = 1.15
 	}
 	return &tiered{o.withDefaults()}
 }

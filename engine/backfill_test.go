@@ -40,7 +40,7 @@ func TestBackfillModel(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			fs := vfs.NewMem()
 			o := small(fs)
-			o.Compaction = []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}[seed%3]
+			o.Compaction = []engine.Compaction{engine.Leveled, engine.Tiered}[seed%2]
 			o.ShrinkTree(11)
 			db := open(t, "db", o)
 			defer func() { require.NoError(t, db.Close()) }()

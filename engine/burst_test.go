@@ -21,7 +21,7 @@ import (
 // wait only briefly, throughput must stay steady, and Metrics must report the longest wait.
 func TestBurst(t *testing.T) {
 	testenv.Acceptance(t)
-	for _, policy := range []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled} {
+	for _, policy := range []engine.Compaction{engine.Leveled, engine.Tiered} {
 		for _, writeLatency := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond} {
 			t.Run(fmt.Sprintf("%s/%s per write", policy, writeLatency), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { testBurst(t, policy, writeLatency) })

@@ -523,12 +523,8 @@ func (f *Family) policyFor(version *manifest.Version, flushedSeq uint64) compact
 	if d := f.db.damage.set(); len(d.Tables(version)) > 0 {
 		return compaction.NewAroundDamage(o, d, flushedSeq)
 	}
-	switch f.settings.compaction {
-	case Tiered:
+	if f.settings.compaction == Tiered {
 		return compaction.NewTiered(o)
-	case LazyLeveled:
-		return compaction.NewLazyLeveled(o)
-	default:
-		return compaction.NewLeveled(o)
 	}
+	return compaction.NewLeveled(o)
 }

@@ -19,7 +19,7 @@ import (
 )
 
 func TestCompactWithLittleSpace(t *testing.T) {
-	for _, policy := range []Compaction{Leveled, Tiered, LazyLeveled} {
+	for _, policy := range []Compaction{Leveled, Tiered} {
 		t.Run(fmt.Sprint(policy), func(t *testing.T) {
 			o := Options{Compaction: policy, MemtableSize: 1 << 20, tuning: tuning{maxPerFlush: 1, shrinkBits: 2}}
 			synctest.Test(t, func(t *testing.T) { testCompactWithLittleSpace(t, o, 16e6) })
@@ -159,7 +159,7 @@ func TestRangeOperationsStayInRange(t *testing.T) {
 		"DeleteRange": func(db *DB, _, _ []byte) error { return db.Flush() },
 	}
 	for name, operation := range operations {
-		for _, policy := range []Compaction{Leveled, Tiered, LazyLeveled} {
+		for _, policy := range []Compaction{Leveled, Tiered} {
 			t.Run(fmt.Sprint(name, "/", policy), func(t *testing.T) {
 				db, err := Open("db", &Options{FS: NewMemFS(), Compaction: policy, MemtableSize: 1 << 20, Sync: SyncNone, Compression: NoCompression})
 				require.NoError(t, err)

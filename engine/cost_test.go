@@ -126,7 +126,7 @@ func newCostRun(t *testing.T, seed uint64, scale int64) *costRun {
 	c.opts = &engine.Options{FS: c.fs, MemoryBudget: max(engine.MinMemoryBudget, 256<<20/scale)}
 	c.opts.Sync = oneOf(r, engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone)
 	c.db = open(t, "db", c.opts)
-	policy := oneOf(r, engine.Leveled, engine.Leveled, engine.LazyLeveled, engine.Tiered)
+	policy := oneOf(r, engine.Leveled, engine.Leveled, engine.Leveled, engine.Tiered)
 	count := 1 + r.IntN(3)
 	for i := range count {
 		f := costFamily{small: oneOf(r, 100, 1000, 6000), large: oneOf(r, 1000, 20_000, 200_000), largeEvery: oneOf(r, 1, 10, 100), text: r.IntN(4) == 0}

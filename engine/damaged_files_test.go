@@ -22,7 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
-var allPolicies = []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}
+var allPolicies = []engine.Compaction{engine.Leveled, engine.Tiered}
 
 // flipByte inverts one byte of a file in the directory "db". at maps the file's size to the offset.
 func flipByte(t *testing.T, fs vfs.FS, name string, at func(size int64) int64) {
@@ -176,7 +176,7 @@ func TestDamageDoesNotWedge(t *testing.T) {
 		{"blob footer", 1, 400, true, func(size int64) int64 { return size - 10 }},
 	} {
 		for p, policy := range allPolicies {
-			if (testing.Short() && p != (i+1)%3 && c.name != "middle level") || (c.name == "middle level" && policy != engine.Tiered) {
+			if (testing.Short() && p != (i+1)%len(allPolicies) && c.name != "middle level") || (c.name == "middle level" && policy != engine.Tiered) {
 				continue
 			}
 			t.Run(c.name+"/"+policy.String(), func(t *testing.T) {

@@ -131,7 +131,7 @@ func (o *FamilyOptions) validate(scope string) error {
 	}
 	c, m := o.Comparator, o.MergeOperator
 	switch {
-	case o.Compaction > LazyLeveled:
+	case o.Compaction > Tiered:
 		return badOption(scope+"Compaction", o.Compaction, "one of the Compaction constants")
 	case o.Compression > Zstd:
 		return badOption(scope+"Compression", o.Compression, "one of the Compression constants")
@@ -335,7 +335,7 @@ func (s *familySettings) load(stored *optionsSection) {
 	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
 		s.minBlobSize, s.ownTuning = n, true
 	}
-	for c := range LazyLeveled + 1 {
+	for c := range Tiered + 1 {
 		if c.String() == stored.get(keyCompaction) {
 			s.compaction = c
 		}

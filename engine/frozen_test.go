@@ -39,6 +39,55 @@ func TestFrozenDatabase(t *testing.T) {
 	})
 }
 
+// TestDeletedOptions reads a database and a backup that release 0.3.0 wrote with options that no
+// longer exist. Both families used the policy LazyLeveled, which the OPTIONS file records for one
+// of them. The table with the keys "new..." was written with a hash index, and then ingested.
+func TestDeletedOptions(t *testing.T) {
+	for _, policy := range allPolicies {
+		root := testenv.Unpack(t, "testdata/deleted-options.tar.zst")
+		_, err := engine.Restore(t.Context(), filepath.Join(root, "backup"), 1, filepath.Join(root, "restored"), nil)
+		require.NoError(t, err)
+		for _, name := range []string{"closed", "restored"} {
+			t.Run(fmt.Sprint(policy, "/", name), func(t *testing.T) {
+				dir := filepath.Join(root, name)
+				require.NoError(t, engine.Check(dir))
+				db := open(t, dir, &engine.Options{Compaction: policy})
+				requireDeletedOptionsData(t, db)
+				require.NoError(t, db.WaitIdle(t.Context()))
+				requireDeletedOptionsData(t, db)
+				for _, f := range allFamilies(t, db) {
+					require.NoError(t, f.Compact(nil, nil))
+				}
+				requireDeletedOptionsData(t, db)
+				require.NoError(t, db.Close())
+				require.NoError(t, engine.Check(dir))
+			})
+		}
+	}
+}
+
+func requireDeletedOptionsData(t *testing.T, db *engine.DB) {
+	want := map[string]string{}
+	for round := range int64(12) {
+		for i := int64(0); i < 9000; i += max(1, 97*round) {
+			want[fmt.Sprintf("key%04d", i)] = fmt.Sprintf("%d/%d", i*i*7919, round)
+		}
+	}
+	for _, name := range []string{"lazy", engine.DefaultFamily} {
+		f, err := db.Family(name)
+		require.NoError(t, err)
+		for i := 0; i < 500 && name == engine.DefaultFamily; i++ {
+			want[fmt.Sprintf("new%04d", i)] = "hashed"
+		}
+		for key, value := range want {
+			got, err := f.Get([]byte(key))
+			require.NoError(t, err)
+			require.Equal(t, value, string(got))
+		}
+	}
+	require.Len(t, describeDatabase(t, db), 2*9000+500)
+}
+
 func writeFrozenDatabase(t *testing.T, root string) []string {
 	dir := filepath.Join(root, "closed")
 	db, err := engine.Open(dir, &engine.Options{

@@ -32,7 +32,7 @@ var configurations = []configuration{
 	}},
 	{name: "leveled", adjust: func(o *engine.Options) { o.Compaction, o.MinBlobSize = engine.Leveled, -1 }},
 	{name: "tiered", skipMaintenance: 0.5, adjust: func(o *engine.Options) { o.Compaction = engine.Tiered }},
-	{name: "lazy", skipMaintenance: 0.9, adjust: func(o *engine.Options) { o.Compaction = engine.LazyLeveled }},
+	{name: "backlog", skipMaintenance: 0.9, adjust: func(o *engine.Options) { o.Compaction = engine.Tiered }},
 	{name: "blobs", adjust: func(o *engine.Options) { o.MinBlobSize = 1 }},
 	{name: "raw-blobs", ownBytes: true, adjust: func(o *engine.Options) { o.MinBlobSize, o.Compression = 1, engine.NoCompression }},
 	{name: "raw", ownBytes: true, adjust: func(o *engine.Options) { o.Compression = engine.NoCompression }},
@@ -74,7 +74,7 @@ func (s *subject) newOptions(families []*modelFamily, useStored bool) *engine.Op
 	o := engine.FlushOften(engine.Options{
 		MemoryBudget: engine.MinMemoryBudget, MemtableSize: pick[int64](s.rng, 64<<10, 64<<10, 1<<20),
 		Sync:                       pick(s.rng, engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone),
-		Compaction:                 pick(s.rng, engine.Leveled, engine.Tiered, engine.LazyLeveled),
+		Compaction:                 pick(s.rng, engine.Leveled, engine.Tiered, engine.Tiered),
 		Compression:                pick(s.rng, engine.DefaultCompression, engine.NoCompression, engine.Snappy, engine.Zstd),
 		DisableWALAndL0Compression: s.rng.IntN(4) == 0,
 		MinBlobSize:                pick[int64](s.rng, -1, 0, 1, 100),
@@ -120,7 +120,7 @@ func (s *subject) familyOptions(f *modelFamily, db *engine.Options) engine.Famil
 		PrefixExtractor: pick(s.rng, engine.PrefixExtractor{}, engine.FixedPrefix(2), engine.FixedPrefix(3), engine.CappedPrefix(3)),
 	}
 	if s.rng.IntN(2) == 0 {
-		o.Compaction = pick(s.rng, engine.Leveled, engine.Tiered, engine.LazyLeveled)
+		o.Compaction = pick(s.rng, engine.Leveled, engine.Tiered, engine.Tiered)
 		o.Compression = pick(s.rng, engine.DefaultCompression, engine.NoCompression, engine.Zstd)
 		o.MinBlobSize = pick[int64](s.rng, -1, 0, 1, 100)
 	}

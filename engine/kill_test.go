@@ -27,11 +27,11 @@ const (
 )
 
 // killCases is the number of combinations of compaction policy and sync policy.
-const killCases = 9
+const killCases = 6
 
 // killSync returns the write options for case n.
 func killSync(n int) *engine.WriteOptions {
-	return &engine.WriteOptions{Sync: []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone}[n/3%3]}
+	return &engine.WriteOptions{Sync: []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone}[n/2%3]}
 }
 
 // Every killSyncInterval-th write of a writer is synced in all cases, so that the policies mix.
@@ -40,7 +40,7 @@ const killSyncInterval = 10
 // killOptions returns options with a small memtable, under which about half of the trail values go
 // to blob files.
 func killOptions(n int) *engine.Options {
-	policy := []engine.Compaction{engine.Leveled, engine.Tiered, engine.LazyLeveled}[n%3]
+	policy := []engine.Compaction{engine.Leveled, engine.Tiered}[n%2]
 	return engine.FlushOften(engine.Options{MemtableSize: 64 << 10, MinBlobSize: 700, Compaction: policy})
 }
 

@@ -73,21 +73,15 @@ const (
 	// the last level. It has the lowest write amplification, but reads search more runs and the
 	// database may take up to twice the space.
 	Tiered
-	// LazyLeveled uses tiering above a last level that holds nearly all the data. It takes about
-	// the same space as Leveled, and reads search up to about 8 sorted runs. It writes less than
-	// Leveled only in a deep tree, with at least three levels below L0.
-	LazyLeveled
 )
 
-// String returns "leveled", "tiered" or "lazy".
+// String returns "leveled" or "tiered".
 func (c Compaction) String() string {
 	switch c {
 	case Leveled:
 		return "leveled"
 	case Tiered:
 		return "tiered"
-	case LazyLeveled:
-		return "lazy"
 	}
 	return fmt.Sprintf("Compaction(%d)", uint8(c))
 }

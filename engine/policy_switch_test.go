@@ -21,10 +21,7 @@ func TestSwitchCompaction(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(1, 2))
 	model := map[string][]byte{}
-	for i, policy := range []engine.Compaction{
-		engine.Leveled, engine.Tiered, engine.LazyLeveled, engine.Leveled,
-		engine.LazyLeveled, engine.Tiered, engine.Leveled,
-	} {
+	for i, policy := range []engine.Compaction{engine.Leveled, engine.Tiered, engine.Leveled, engine.Tiered, engine.Leveled} {
 		db := open(t, dir, engine.FlushOften(engine.Options{Compaction: policy, MemtableSize: 64 << 10, MemoryBudget: 8 << 20, Sync: engine.SyncNone}))
 		for n := range 4000 {
 			if n%400 == 399 {
@@ -96,7 +93,7 @@ func sameAs(t *testing.T, db *engine.DB, model map[string][]byte, format string,
 }
 
 func TestCompactionNames(t *testing.T) {
-	require.Equal(t, "leveled tiered lazy", fmt.Sprint(engine.Leveled, engine.Tiered, engine.LazyLeveled))
-	_, err := engine.Open(t.TempDir(), &engine.Options{Compaction: engine.LazyLeveled + 1})
+	require.Equal(t, "leveled tiered", fmt.Sprint(engine.Leveled, engine.Tiered))
+	_, err := engine.Open(t.TempDir(), &engine.Options{Compaction: engine.Tiered + 1})
 	require.ErrorIs(t, err, engine.ErrInvalidArgument)
 }

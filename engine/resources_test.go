@@ -161,7 +161,7 @@ func TestSmallFilesAreMerged(t *testing.T) {
 	const runs = 70
 	for i, way := range []string{"reopen", "flush", "ingest"} {
 		for p, policy := range allPolicies {
-			if testing.Short() && p != i {
+			if testing.Short() && p != i%len(allPolicies) {
 				continue
 			}
 			t.Run(way+"/"+policy.String(), func(t *testing.T) {

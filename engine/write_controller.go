@@ -66,8 +66,8 @@ func rateFactor(p float64) float64 {
 }
 
 // runLimits holds the number of sorted runs at which writes begin to slow down, and the number that
-// should never be reached. The leveled policy counts only L0 tables. The tiered policies keep older
-// runs in the lower levels and count those too.
+// should never be reached. The leveled policy counts only L0 tables. The tiered policy keeps older
+// runs in the lower levels and counts those too.
 type runLimits struct {
 	slow, stop int64
 	allLevels  bool // also count each non-empty level below L0
@@ -92,11 +92,11 @@ func (l runLimits) count(v *manifest.Version) int64 {
 }
 
 // debtSlow and debtStop are the corresponding thresholds for the compaction debt of the leveled
-// policy, in multiples of the flush size. The tiered policies always have a large debt, so they use
+// policy, in multiples of the flush size. The tiered policy always has a large debt, so it uses
 // space amplification instead.
 const debtSlow, debtStop = 24, 96
 
-// spaceSlow and spaceStop are the thresholds for the tiered policies, as the ratio of the total
+// spaceSlow and spaceStop are the thresholds for the tiered policy, as the ratio of the total
 // size to the size of the last level. spaceSlow is the highest ratio that Tiered reaches in normal
 // operation. The ratio is ignored while the last level is smaller than spaceMinFlushes flushes.
 const (

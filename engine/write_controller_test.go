@@ -72,7 +72,7 @@ func TestWriteRateFallsSmoothly(t *testing.T) {
 	}
 }
 
-// TestSpaceBacklog checks that the tiered policies slow writes before the tree reaches twice the
+// TestSpaceBacklog checks that the tiered policy slows writes before the tree reaches twice the
 // size of its last level.
 func TestSpaceBacklog(t *testing.T) {
 	const flush = 64

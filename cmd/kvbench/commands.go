@@ -61,7 +61,7 @@ func outputFlags(f *pflag.FlagSet, c *perf.Command) {
 func engineFlags(f *pflag.FlagSet, c *perf.Command) {
 	f.StringVar(&c.Config.Engine, "engine", c.Config.Engine, "comma-separated engines to measure: cambium, or pebble, badger and rocksdb from kvbench-peers")
 	f.StringVar(&c.Config.Sync, "sync", c.Config.Sync, "WAL sync policy: per-write, per-second, none")
-	f.StringVar(&c.Config.Compaction, "compaction", c.Config.Compaction, "compaction policy: leveled, tiered, lazy")
+	f.StringVar(&c.Config.Compaction, "compaction", c.Config.Compaction, "compaction policy: leveled, tiered")
 	f.Var(&c.Config.Memory, "memory", "memory limit of each engine's process, enforced by a cgroup; "+
 		"the engine's budget is the limit minus an eighth of it (at least 64MiB) (default: the engine's default budget)")
 	f.Var(&c.Config.Budget, "budget", "cambium's memory budget (default: derived from --memory)")
@@ -192,7 +192,7 @@ use the base64 fields key64 and value64 instead.`,
 
 func writeampCommand(parsed *bool) *cobra.Command {
 	c := perf.NewCommand()
-	c.Config.Engine, c.Config.Compaction = perf.WriteAmpEngines, "leveled,tiered,lazy"
+	c.Config.Engine, c.Config.Compaction = perf.WriteAmpEngines, "leveled,tiered"
 	distribution := "uniform"
 	cmd := &cobra.Command{
 		Use:   "writeamp",
@@ -218,7 +218,7 @@ Without --engine, engines that are unavailable are skipped.`,
 	engineFlags(cmd.Flags(), c)
 	outputFlags(cmd.Flags(), c)
 	cmd.Flags().StringVar(&distribution, "distribution", distribution, "key distribution of the overwrites: uniform, zipfian (as in YCSB, 0.99)")
-	cmd.Flags().Lookup("compaction").Usage = "comma-separated compaction policies: leveled, tiered (universal in RocksDB), lazy"
+	cmd.Flags().Lookup("compaction").Usage = "comma-separated compaction policies: leveled, tiered (universal in RocksDB)"
 	return cmd
 }
 

@@ -145,9 +145,9 @@ func keepsWrites(t *testing.T, open adapter.Opener, c workload.Config) {
 func TestEnginesRejectUnsupportedSettings(t *testing.T) {
 	everyEngine(t, func(t *testing.T, name string, open adapter.Opener) {
 		c := smallConfig(name)
-		c.Compaction = "lazy"
+		c.Compaction = "fifo"
 		_, err := open(t.TempDir(), c)
-		require.ErrorContains(t, err, `"lazy"`)
+		require.ErrorContains(t, err, `"fifo"`)
 		c = smallConfig(name)
 		c.Compression = "brotli"
 		_, err = open(t.TempDir(), c)

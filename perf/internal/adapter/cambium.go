@@ -42,7 +42,7 @@ func cambiumOptions(cfg workload.Config) (engine.Options, error) {
 		"per-write": engine.SyncPerWrite, "per-second": engine.SyncPerSecond, "none": engine.SyncNone,
 	}[cfg.Sync]
 	o.Compaction, ok2 = map[string]engine.Compaction{
-		"leveled": engine.Leveled, "tiered": engine.Tiered, "lazy": engine.LazyLeveled,
+		"leveled": engine.Leveled, "tiered": engine.Tiered,
 	}[cfg.Compaction]
 	o.Compression, ok3 = map[string]engine.Compression{
 		"default": engine.DefaultCompression, "none": engine.NoCompression, "snappy": engine.Snappy, "zstd": engine.Zstd,

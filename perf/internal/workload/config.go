@@ -20,7 +20,7 @@ type Config struct {
 	ValueSize    cli.Size `json:"value_size"`
 	Compressible float64  `json:"compressible"` // compression ratio of the values, such as 2 for 2:1
 	Sync         string   `json:"sync"`         // "per-write", "per-second", "none"
-	Compaction   string   `json:"compaction"`   // "leveled", "tiered", "lazy"
+	Compaction   string   `json:"compaction"`   // "leveled", "tiered"
 	Compression  string   `json:"compression"`  // "default", "none", "snappy", "zstd"
 	Memory       cli.Size `json:"memory"`       // process memory limit; 0 for the engine's default
 	Memtable     cli.Size `json:"memtable"`     // memtable size; 0 for the engine's default
@@ -68,7 +68,7 @@ const maxKeys = 1 << 36
 // The valid values of --sync, --compaction and --compression.
 var (
 	SyncNames        = []string{"per-write", "per-second", "none"}
-	CompactionNames  = []string{"leveled", "tiered", "lazy"}
+	CompactionNames  = []string{"leveled", "tiered"}
 	CompressionNames = []string{"default", "none", "snappy", "zstd"}
 )
 

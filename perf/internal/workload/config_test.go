@@ -37,7 +37,7 @@ func TestValidateNamesTheFlag(t *testing.T) {
 		"--memtable 1KiB":                    func(c *Config) { c.Memtable = 1024 },
 		"--memory 1MiB: want at least 96MiB": func(c *Config) { c.Memory = 1 << 20 },
 		`--sync "always" is not supported: want one of per-write, per-second, none`:     func(c *Config) { c.Sync = "always" },
-		`--compaction "fifo" is not supported: want one of leveled, tiered, lazy`:       func(c *Config) { c.Compaction = "fifo" },
+		`--compaction "fifo" is not supported: want one of leveled, tiered`:             func(c *Config) { c.Compaction = "fifo" },
 		`--compression "lz4" is not supported: want one of default, none, snappy, zstd`: func(c *Config) { c.Compression = "lz4" },
 	} {
 		c := DefaultConfig()
@@ -59,7 +59,7 @@ func TestEngineBudgetLeavesRoom(t *testing.T) {
 
 func TestEffectivePolicy(t *testing.T) {
 	for _, want := range []struct{ engine, policy, model string }{
-		{"cambium", "lazy", "lazy"},
+		{"cambium", "tiered", "tiered"},
 		{"pebble-same-memory", "leveled", "leveled"},
 		{"rocksdb-direct", "leveled", "leveled"},
 		{"rocksdb", "tiered", "universal"},

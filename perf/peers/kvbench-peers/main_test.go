@@ -79,7 +79,7 @@ func TestThroughKvbench(t *testing.T) {
 		rows = append(rows, run.Name)
 	}
 	want := []string{
-		"cambium/leveled", "cambium/tiered", "cambium/lazy",
+		"cambium/leveled", "cambium/tiered",
 		"pebble/leveled", "pebble-unstopped/leveled", "pebble-same-memory/leveled",
 	}
 	if peers.Engines()["rocksdb"] != nil {
@@ -87,7 +87,7 @@ func TestThroughKvbench(t *testing.T) {
 	}
 	require.Equal(t, want, rows)
 	require.Contains(t, out, "Comparison with each peer")
-	require.Len(t, r.Verdicts, 4*(len(want)-3), "load and overwrite, settled and at the peak")
+	require.Len(t, r.Verdicts, 4*(len(want)-2), "load and overwrite, settled and at the peak")
 
 	left, err := os.ReadDir(work)
 	require.NoError(t, err)
