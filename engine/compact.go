@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -300,7 +301,7 @@ func (o *Options) tableOptions(s *familySettings, level, last int) sstable.Write
 		Compression:         compression,
 		AdaptiveCompression: s.compression == DefaultCompression && compression == block.Zstd,
 		BitsPerKey:          filterBitsPerKey,
-		ListKeys:            o.ListL0Keys && level == 0,
+		ListKeys:            private.Of(o).ListL0Keys && level == 0,
 		Prefix:              s.prefix,
 		MergeOperator:       operatorName(s.mergeText),
 		CreationTime:        uint64(time.Now().Unix()),

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 // Damaged files.
@@ -277,12 +278,14 @@ func (db *DB) replaceDamagedLogs() (err error) {
 	return err
 }
 
-// awaitsRepair reports whether the compactions of version must wait; see Options.RepairGrace.
+// awaitsRepair reports whether the compactions of version must wait for the RepairGrace of
+// private.Options.
 func (f *Family) awaitsRepair(version *manifest.Version) bool {
 	d := &f.db.damage
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	recent := func(t *manifest.Table) bool { return time.Since(d.files[t.Num].found) < f.db.opts.RepairGrace }
+	grace := private.Of(&f.db.opts).RepairGrace
+	recent := func(t *manifest.Table) bool { return time.Since(d.files[t.Num].found) < grace }
 	return slices.ContainsFunc(d.set().Tables(version), recent) && f.settings.compaction.runLimits().backlog(version, 1) == 0
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
@@ -90,14 +91,16 @@ func requireDeletedOptionsData(t *testing.T, db *engine.DB) {
 
 func writeFrozenDatabase(t *testing.T, root string) []string {
 	dir := filepath.Join(root, "closed")
-	db, err := engine.Open(dir, &engine.Options{
-		MinBlobSize: 1024, ListL0Keys: true, MergeOperator: engine.StringAppend(","),
+	opts := &engine.Options{
+		MinBlobSize: 1024, MergeOperator: engine.StringAppend(","),
 		Families: map[string]engine.FamilyOptions{
 			"counters": {MergeOperator: engine.Uint64Add(), Compression: engine.Zstd, PrefixExtractor: engine.FixedPrefix(2)},
 			"reversed": {MergeOperator: engine.StringAppend("+"), Comparator: engine.ReverseBytewise()},
 			"dropped":  {MergeOperator: engine.Uint64Add()},
 		},
-	})
+	}
+	private.Of(opts).ListL0Keys = true
+	db, err := engine.Open(dir, opts)
 	require.NoError(t, err)
 	writeEveryKind(t, db, 0)
 	for _, f := range allFamilies(t, db) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 // This file makes the calls of a history; see history_test.go.
@@ -82,9 +83,9 @@ func (s *subject) newOptions(families []*modelFamily, useStored bool) *engine.Op
 		MaxOpenFiles:               pick(s.rng, 0, 2, 10),
 		VerifyRate:                 -1,
 		DisableCatchUp:             s.rng.IntN(2) == 0,
-		ListL0Keys:                 s.rng.IntN(2) == 0,
-		RepairGrace:                pick(s.rng, 0, 20*time.Millisecond),
 	})
+	private.Of(o).ListL0Keys = s.rng.IntN(2) == 0
+	private.Of(o).RepairGrace = pick(s.rng, 0, 20*time.Millisecond)
 	if s.rng.IntN(2) == 0 {
 		o.FastMaintenance()
 	}

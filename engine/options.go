@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -229,26 +230,12 @@ type Options struct {
 	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
 	// MiB/s, and a negative number removes the limit. Check is never limited.
 	VerifyRate int64
-	// RepairGrace is the time that the application has to call RepairFiles for a damaged table. The
-	// column family's compactions wait meanwhile, unless that delays writes. After that time, they
-	// move the table down, which rewrites the data below it. The default is 0.
-	RepairGrace time.Duration
-	// ListL0Keys stores a second copy of the keys in each L0 table that has at most 64 KiB of them.
-	// A repair then reports exactly the keys of a damaged block. Without the copy, it reports the
-	// block's range, which in such a table can span most of the database.
-	ListL0Keys bool
 	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
 	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but
 	// reads have to search more sorted runs for longer. It also limits Verify to a quarter of
 	// VerifyRate while the database is busy, and prefetching into the cache to 2 % of the time.
 	PaceCompactions bool
-	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
-	// database is busy and has served no Get recently. By default, flushes and compactions
-	// always offer their output to the cache. The option saves CPU under a write-only load, but the
-	// first reads after such a load go to disk. The option also keeps a column family cached across
-	// flushes and compactions, if it takes under half of the database and a quarter of its memory.
-	AdaptiveCachePrepopulation bool
 	// MaxStall is the longest that a write waits for flushes and compactions to catch up, for
 	// example while the disk hangs. The write then fails with ErrStalled. The default is
 	// DefaultMaxStall. A lower value reports overload sooner but fails writes that would have
@@ -268,7 +255,11 @@ type Options struct {
 	Clock Clock
 
 	tuning tuning
+	privateOptions
 }
+
+// privateOptions lets Options embed the holder under an unexported name.
+type privateOptions = private.Holder
 
 // WriteOptions configures one write. A nil *WriteOptions selects the database's sync policy and no
 // TTL.

@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -87,12 +88,13 @@ func (db *DB) verifyShare() float64 {
 // inputs are the tables that the blocks replace. If the cache is full and has had no hit since the
 // call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
-// With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
+// With AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
 // Get. Faulting in new cache memory costs about as much CPU as the rest of a flush. At other times,
 // that option lets the blocks of a small family evict others.
 func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
 	db := f.db
-	isSmall := db.opts.AdaptiveCachePrepopulation && db.isSmallFamily(version)
+	adaptive := private.Of(&db.opts).AdaptiveCachePrepopulation
+	isSmall := adaptive && db.isSmallFamily(version)
 	var replaced []*manifest.Table
 	for _, in := range inputs {
 		replaced = append(replaced, in.Tables...)
@@ -101,7 +103,7 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 	hitsAtStart := hits.Load()
 	var evicted atomic.Int64
 	return func(k cache.Key, phys, raw []byte) {
-		if db.opts.AdaptiveCachePrepopulation {
+		if adaptive {
 			db.sampleLoad()
 			if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.recentGets.Load() {
 				return

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 func TestDutyCycle(t *testing.T) {
@@ -84,7 +85,9 @@ func TestPaceCompactions(t *testing.T) {
 func TestAdaptiveCachePrepopulation(t *testing.T) {
 	for load, cached := range map[string]bool{"writes": false, "writes and reads": true, "reads of the memtable": true, "nothing": true} {
 		synctest.Test(t, func(t *testing.T) {
-			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: true, AdaptiveCachePrepopulation: true})
+			opts := &Options{FS: vfs.NewMem(), PaceCompactions: true}
+			private.Of(opts).AdaptiveCachePrepopulation = true
+			db, err := Open("db", opts)
 			require.NoError(t, err)
 			defer db.Close()
 			blockReads := func(key string) int64 {
@@ -121,7 +124,9 @@ func TestSmallFamilyStaysCached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys = 20_000
 		key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
-		db, err := Open("db", &Options{FS: vfs.NewMem(), Sync: SyncNone, AdaptiveCachePrepopulation: true, tuning: tuning{cacheBytes: 4 << 20}})
+		opts := &Options{FS: vfs.NewMem(), Sync: SyncNone, tuning: tuning{cacheBytes: 4 << 20}}
+		private.Of(opts).AdaptiveCachePrepopulation = true
+		db, err := Open("db", opts)
 		require.NoError(t, err)
 		defer db.Close()
 		index, err := db.CreateFamily("index", nil)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
@@ -23,7 +24,7 @@ import (
 // a blob file.
 func newRepairFixture(t *testing.T) *damageFixture {
 	f := newDamageFixture(t, engine.Leveled)
-	f.opts.RepairGrace = time.Hour
+	private.Of(f.opts).RepairGrace = time.Hour
 	f.reopen(func() {})
 	f.flush(0, 1, 1000)
 	require.NoError(t, f.Compact(nil, nil))
@@ -162,8 +163,8 @@ func TestRepairFilesRewritesOneReferrer(t *testing.T) {
 func TestRepairFilesNamesKeysOfSmallTable(t *testing.T) {
 	for valueBytes, maxLost := range map[int]int{10: 41, 250: 20} {
 		f := newDamageFixture(t, engine.Leveled)
-		f.opts.RepairGrace = time.Hour
-		f.opts.ListL0Keys = true
+		private.Of(f.opts).RepairGrace = time.Hour
+		private.Of(f.opts).ListL0Keys = true
 		f.reopen(func() {})
 		f.flush(0, 1, 200)
 		require.NoError(t, f.Compact(nil, nil))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -23,8 +24,8 @@ import (
 func newSectorFixture(t *testing.T, seed uint64) (f *damageFixture, table, blob string) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	f = newDamageFixture(t, engine.Leveled)
-	f.opts.RepairGrace = time.Hour
-	f.opts.ListL0Keys = rng.IntN(2) == 0
+	private.Of(f.opts).RepairGrace = time.Hour
+	private.Of(f.opts).ListL0Keys = rng.IntN(2) == 0
 	f.opts.Compression = []engine.Compression{engine.NoCompression, engine.Snappy, engine.Zstd}[rng.IntN(3)]
 	if rng.IntN(3) == 0 {
 		f.opts.PartitionAbove(1)

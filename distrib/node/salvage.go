@@ -27,7 +27,7 @@ import (
 // quarantineDir is a subdirectory of the engine's directory.
 const quarantineDir = "quarantine"
 
-// repairGrace is the node's engine.Options.RepairGrace. It suffices to copy the largest table.
+// repairGrace is the node's private.Options.RepairGrace. It suffices to copy the largest table.
 const repairGrace = time.Minute
 
 var (

@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 var update = flag.Bool("update", false, "regenerate docs/reference/config.md")
@@ -32,9 +33,10 @@ func TestTuningSettings(t *testing.T) {
 	}
 	defaults := targets{engine.Options{
 		MemoryBudget:               new(Config).planMemory(sysinfo.AvailableMemory()).engine,
-		DisableWALAndL0Compression: true, PaceCompactions: true, AdaptiveCachePrepopulation: true,
+		DisableWALAndL0Compression: true, PaceCompactions: true,
 		MaxKeyBytes: core.MaxStoreKeyBytes, MaxValueBytes: core.MaxStoreValueBytes, VerifyRate: 32 << 20,
 	}, 3 * time.Millisecond}
+	private.Of(&defaults.engine).AdaptiveCachePrepopulation = true
 	require.Equal(t, defaults, targetsOf(Config{Name: "n1", Dir: "d"}))
 
 	for _, test := range []struct {

@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 // store holds all of a node's local data. It is an engineStore except in tests.
@@ -31,16 +32,17 @@ type store interface {
 
 // engineOptions returns the options of the node's storage engine.
 func (c *Config) engineOptions() engine.Options {
-	return engine.Options{
+	opts := engine.Options{
 		MemoryBudget:               c.Memory,
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,
-		AdaptiveCachePrepopulation: true,
 		VerifyRate:                 c.ScrubRate,
 		// Stored records are larger than the user's keys and values.
 		MaxKeyBytes:   core.MaxStoreKeyBytes,
 		MaxValueBytes: core.MaxStoreValueBytes,
 	}
+	private.Of(&opts).AdaptiveCachePrepopulation = true
+	return opts
 }
 
 // engineStore implements store, damage.Salvager and recovery.TailReporter with an engine.DB.
@@ -72,8 +74,8 @@ func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSal
 		s.opts.Logger = slog.New(slog.DiscardHandler)
 	}
 	s.opts.Events = &engine.Events{Corruption: s.noteDamagedFile}
-	s.opts.RepairGrace = repairGrace
-	s.opts.ListL0Keys = true
+	private.Of(&s.opts).RepairGrace = repairGrace
+	private.Of(&s.opts).ListL0Keys = true
 	s.opts.DisableCatchUp = true // a node must stop promptly
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {

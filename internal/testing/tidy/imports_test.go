@@ -93,12 +93,12 @@ var allowed = map[string][]string{
 		"internal/base/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
 	},
 	"internal/lsm/sidecar": {"internal/base/corrupt", "sstable/blob"},
+	"internal/lsm/private": {},
 	"engine": {
-		"compaction", "internal/lsm/batch", "internal/lsm/cache", "internal/base/corrupt", "internal/lsm/entity",
-		"internal/lsm/filecache",
-		"internal/lsm/filename", "internal/lsm/ikey", "internal/base/invariants", "internal/lsm/iterator",
-		"internal/lsm/manifest", "internal/lsm/operands", "internal/lsm/rangedel", "internal/lsm/record", "internal/lsm/sidecar",
-		"internal/base/sysinfo", "internal/base/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
+		"compaction", "internal/base/corrupt", "internal/base/invariants", "internal/base/sysinfo", "internal/base/vfs",
+		"internal/lsm/batch", "internal/lsm/cache", "internal/lsm/entity", "internal/lsm/filecache", "internal/lsm/filename",
+		"internal/lsm/ikey", "internal/lsm/iterator", "internal/lsm/manifest", "internal/lsm/operands", "internal/lsm/private",
+		"internal/lsm/rangedel", "internal/lsm/record", "internal/lsm/sidecar", "memtable", "sstable", "sstable/blob", "sstable/block",
 		"wal",
 	},
 	"internal/tool/inspect": {
