@@ -17,8 +17,9 @@
 //	}
 //
 // There are two policies: NewLeveled and NewTiered. PickDeleteOnly, Garbage.Pick, PickBlobGC,
-// PickSmallFiles and Manual make plans that are independent of the policy. The scripts in testdata
-// show examples. Damage describes a tree with corrupt files.
+// PickSmallFiles and Manual make plans that are independent of the policy. Pick chooses among the
+// automatic kinds. The scripts in testdata show examples. Damage describes a tree with
+// corrupt files.
 //
 // # Errors
 //

@@ -39,7 +39,7 @@ func (tr *tree) runAround(d Damage, plan *Plan) *Result {
 func (tr *tree) idleAround(d Damage) {
 	busy, tried := (*Reservations)(nil).Avoiding(d), map[uint64]bool{}
 	pickers := []func() *Plan{
-		func() *Plan { return d.PickDrop(tr.v, busy, func(t *manifest.Table) bool { return tried[t.Num] }) },
+		func() *Plan { return d.PickDrop(tr.v, busy, tried) },
 		func() *Plan { return PickDeleteOnly(tr.v, busy, tr.now) },
 		func() *Plan { return NewAroundDamage(tr.options, d, tr.seq).Pick(tr.v, busy) },
 		func() *Plan { return tr.garbage(d).Pick(tr.v, busy) },

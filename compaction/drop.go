@@ -14,14 +14,14 @@ import (
 
 // PickDrop returns a plan with DropIfDeleted for a damaged table that newer range tombstones may
 // cover, or nil. Only Run can tell whether they do, so the caller must remember the tables that Run
-// could not drop and make tried return true for them.
-func (d Damage) PickDrop(v *manifest.Version, busy *Reservations, tried func(*manifest.Table) bool) *Plan {
+// could not drop and pass their numbers in tried.
+func (d Damage) PickDrop(v *manifest.Version, busy *Reservations, tried map[uint64]bool) *Plan {
 	if len(d) == 0 {
 		return nil
 	}
 	for level, tables := range v.Levels {
 		for _, t := range tables {
-			if !d.has(t) || tried(t) || len(d.newerRangeDelTables(v, level, t)) == 0 {
+			if !d.has(t) || tried[t.Num] || len(d.newerRangeDelTables(v, level, t)) == 0 {
 				continue
 			}
 			if plan := PlanReplacement(v, t.Num); busy.canReserve(plan) {

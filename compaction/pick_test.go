@@ -21,7 +21,7 @@ var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": 
 //
 //	define                    set the tree and clear all reservations
 //	pick [hold]               Policy.Pick; hold also reserves the plan
-//	defer-l0                  DeferL0 for the result of Policy.Pick
+//	defer-l0                  deferL0 for the result of Policy.Pick
 //	delete-only now=          PickDeleteOnly
 //	manual lo= hi= level=     Manual.Next, from the given level on
 //	ingest                    PlaceIngested for the tables in the input
@@ -99,7 +99,7 @@ func testPickScript(t *testing.T, path string) {
 		case "pick":
 			return show(policy.Pick(v, busy))
 		case "defer-l0":
-			return show(DeferL0(v, policy.Pick(v, busy), nil, math.MaxUint64, o))
+			return show(policy.(*leveled).deferL0(&State{Version: v, FlushedSeq: math.MaxUint64}, policy.Pick(v, busy)))
 		case "delete-only":
 			return show(PickDeleteOnly(v, busy, now))
 		case "manual":

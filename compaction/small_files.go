@@ -161,58 +161,6 @@ func PickIntraL0(v *manifest.Version, d Damage, flushedSeq uint64, o Options) *P
 	return planIntraL0(v, newest, d, flushedSeq, o)
 }
 
-// An L0 compaction is wasteful if it rewrites more of the base level than minWastedBytes, and more
-// than maxBaseRatio times the size of L0.
-const (
-	minWastedBytes = 4 << 20
-	maxBaseRatio   = 4
-)
-
-// CheaperInL0 returns plan, which must come from the leveled policy. But if plan would rewrite much
-// of the base level for less than one full flush, it returns a merge within L0 instead. No memtable
-// may hold a sequence number up to flushedSeq.
-func CheaperInL0(v *manifest.Version, plan *Plan, d Damage, flushedSeq uint64, o Options) *Plan {
-	o = o.withDefaults()
-	l0 := totalBytes(v.Levels[0])
-	if plan.Inputs[0].Level > 0 || l0 >= o.BaseBytes/int64(o.l0Trigger) {
-		return plan
-	}
-	base := plan.Bytes() - l0
-	// Data in a level that should be empty moves on at once, so it rewrites the next level too.
-	s := (&leveled{o: o}).shapeOf(v)
-	for level := plan.Output; s.target[level] == 0 && !plan.TrivialMove; {
-		level = s.next(level)
-		base += totalBytes(overlappingIn(v, level, rangeOfAll(v.Levels[0])))
-	}
-	if base <= max(minWastedBytes, maxBaseRatio*l0) {
-		return plan
-	}
-	return cmp.Or(planIntraL0(v, v.Levels[0], d, flushedSeq, o), plan)
-}
-
-// minDeferredRatio is how many times cheaper a merge within L0 must be than the deferred plan.
-const minDeferredRatio = 16
-
-// DeferL0 returns the work to do in place of plan, which must come from the leveled policy, between
-// a restart and the next flush. Every restart flushes early, which must not bring a large L0
-// compaction forward. L0 may therefore keep the table that has reached its trigger, and one more
-// that collects the flushes of further restarts while they are small. The result is nil if nothing
-// is due in the deeper levels either. flushedSeq is as for CheaperInL0.
-func DeferL0(v *manifest.Version, plan *Plan, busy *Reservations, flushedSeq uint64, o Options) *Plan {
-	o = o.withDefaults()
-	if plan.Inputs[0].Level > 0 || plan.TrivialMove || plan.Bytes() <= minWastedBytes {
-		return plan
-	}
-	excess := v.Levels[0][:max(0, len(v.Levels[0])-o.l0Trigger)]
-	switch {
-	case minDeferredRatio*totalBytes(excess) > plan.Bytes():
-		return plan
-	case len(excess) < 2:
-		return (&leveled{o: o}).pickFrom(1, v, busy)
-	}
-	return cmp.Or(planIntraL0(v, excess, busy.avoided(), flushedSeq, o), plan)
-}
-
 // planIntraL0 returns a plan that merges the first few of newest, which must be a prefix of L0, or
 // nil if there are fewer than two. It stops at a table that is much larger than the newer ones
 // together. The sizes then form a geometric series, which keeps the write amplification low.

@@ -395,101 +395,40 @@ func (db *DB) waitBackground(ctx context.Context) error {
 	}
 }
 
-// pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
-// file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
-// collection, an excess of range tombstones, the policy's plan, compactions that only reclaim
-// space, other blob garbage collection, and merges of small files. It returns nil if the policy's
-// plan is postponed. The caller must hold db.mu.
+// pickCompaction collects the inputs of compaction.Pick, and returns its plan. The caller must hold
+// db.mu.
 func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	defer f.db.panicked.recoverAfter()
 	db := f.db
-	damage := db.damage.set()
-	if damage != nil {
-		busy = busy.Avoiding(damage)
-		if plan := db.damage.pickDrop(version, busy, &db.snaps); plan != nil {
-			return plan
-		}
-		if f.awaitsRepair(version) {
-			pick.postponed = true
-			return nil
-		}
-	}
-	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil && db.backfill == nil {
-		return plan
-	}
-	blobs, reclaimed, rebuilding := damage.CollectableBlobs(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
-	if !rebuilding && compaction.BlobGCUrgent(blobs, reclaimed) {
-		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
-			return plan
-		}
-	}
-	// Any other plan could read all of the excess, so it waits unless this one may never run.
-	mayBeStuck := damage != nil || db.disk.compactionBlocked.Load()
-	if plan, excess := compaction.PickRangeDeletes(version, busy, db.pool.maxRangeDeletes()); plan != nil || (excess && !mayBeStuck) {
-		return plan
-	}
-	if f.leaveToManual(version) {
-		return nil
-	}
-	policy := f.policyFor(version, db.tablesOnlySeq())
-	plan := policy.Pick(version, busy)
-	postponed := plan != nil && damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan)
-	deferred := false
-	if plan != nil && !postponed && f.settings.compaction == Leveled && len(damage.Tables(version)) == 0 {
-		plan = f.cheapenL0(pick, version, busy, plan)
-		deferred = plan == nil
-	}
-	turn := version.Generation()%reclaimTurn == 0 && f.settings.compaction.runLimits().backlog(version, 0) == 0
-	// The policy may have work that is waiting for tables, which reclamation must not keep taking.
-	if postponed || deferred || turn || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
-		if plan := f.garbage.Load().Pick(version, busy); plan != nil {
-			return plan
-		}
-	}
-	if postponed {
-		pick.postponed = true
-		return nil
-	}
-	if plan != nil {
-		return plan
-	}
-	if !rebuilding {
-		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
-			return plan
-		}
-	}
-	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
+	defer db.panicked.recoverAfter()
+	damage, flushedSeq := db.damage.set(), db.tablesOnlySeq()
+	plan, postponed := compaction.Pick(compaction.State{
+		Version:         version,
+		Busy:            busy,
+		Policy:          f.policyFor(version, flushedSeq),
+		Options:         f.compactionOptions(),
+		Garbage:         f.garbage.Load(),
+		Reclaimed:       db.puncher.reclaimedBytes(),
+		BlobsUnknown:    db.puncher.rebuilding.Load(),
+		MaxRangeDeletes: db.pool.maxRangeDeletes(),
+		NowMillis:       db.nowMillis(),
+		FlushedSeq:      flushedSeq,
+		Damage:          damage,
+		DropTried:       db.damage.triedDrops(damage, version, &db.snaps),
+		AwaitsRepair:    damage != nil && f.awaitsRepair(version),
+		Backfilling:     db.backfill != nil,
+		DiskBlocked:     db.disk.compactionBlocked.Load(),
+		LeaveToManual:   f.leaveToManual(version),
+		DelaysWrites:    f.settings.compaction.runLimits().backlog(version, 0) > 0,
+		BulkWrites:      pick.mayPostpone && db.hasBulkWrites(),
+		AfterRestart:    pick.mayPostpone && db.scheduler.flushAttempts == 0,
+	})
+	pick.postponed = pick.postponed || postponed
+	return plan
 }
 
-// cheapenL0 returns a plan of the leveled policy or a cheaper substitute, or nil if the plan can
-// wait for the next flush. The caller must hold db.mu.
-func (f *Family) cheapenL0(pick *pickState, version *manifest.Version, busy *compaction.Reservations, plan *compaction.Plan) *compaction.Plan {
-	db := f.db
-	damage := db.damage.set()
-	cheaper := compaction.CheaperInL0(version, plan, damage, db.tablesOnlySeq(), f.compactionOptions())
-	if cheaper != plan || !pick.mayPostpone || db.scheduler.flushAttempts > 0 {
-		return cheaper
-	}
-	return compaction.DeferL0(version, plan, busy, db.tablesOnlySeq(), f.compactionOptions())
-}
-
-// While the policy has work, but does not delay writes, about one in reclaimTurn compactions may
-// reclaim space instead.
-const reclaimTurn = 3
-
-// bulkL0Tables is the number of tables that L0 collects during bulk writes.
-const bulkL0Tables = 8
-
-// shouldPostponeL0 reports whether plan is a leveled L0 compaction that should wait for more
-// tables. Every L0 compaction rewrites the base level, so merging more tables at once writes fewer
-// bytes. A plan waits only during bulk writes, which arrive at a quarter or more of the rate at
-// which compactions drain L0. It does not wait if the compaction debt already delays writes.
-func (f *Family) shouldPostponeL0(plan *compaction.Plan) bool {
-	db := f.db
-	in := plan.Inputs[0]
-	if f.settings.compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove {
-		return false
-	}
+// hasBulkWrites reports whether writes arrive at a quarter or more of the rate at which compactions
+// drain L0. It returns false if the compaction debt already delays them.
+func (db *DB) hasBulkWrites() bool {
 	writes, backlog, _ := db.limiter.lastLoad()
 	if writes < idleWriteRate || backlog >= 1 {
 		return false

@@ -111,7 +111,8 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 	version.Unref()
 	var drop *compaction.Plan
 	pick := func(v *manifest.Version) *compaction.Plan {
-		if drop = db.damage.pickDrop(v, nil, &db.snaps); drop != nil {
+		damage := db.damage.set()
+		if drop = damage.PickDrop(v, nil, db.damage.triedDrops(damage, v, &db.snaps)); drop != nil {
 			return drop
 		}
 		return manual.Next(v, db.damage.set(), db.disk.room())

@@ -302,15 +302,21 @@ func newDropAttempt(t *manifest.Table, version *manifest.Version, snaps *snapsho
 	return dropAttempt{version.Generation(), snaps.oldestFrom(t.SmallestSeq)}
 }
 
-// pickDrop returns a plan that tries to drop a damaged table, or nil. It skips a table if nothing
-// has changed since the last attempt.
-func (d *damagedFiles) pickDrop(version *manifest.Version, busy *compaction.Reservations, snaps *snapshots) *compaction.Plan {
-	return d.set().PickDrop(version, busy, func(t *manifest.Table) bool {
+// triedDrops returns the damaged tables of version for which nothing has changed since the last
+// attempt to drop them.
+func (d *damagedFiles) triedDrops(damage compaction.Damage, version *manifest.Version, snaps *snapshots) map[uint64]bool {
+	tables := damage.Tables(version)
+	if len(tables) == 0 {
+		return nil
+	}
+	tried := make(map[uint64]bool)
+	for _, t := range tables {
 		now := newDropAttempt(t, version, snaps)
 		d.mu.Lock()
-		defer d.mu.Unlock()
-		return d.files[t.Num] == nil || d.files[t.Num].lastDrop == now
-	})
+		tried[t.Num] = d.files[t.Num] == nil || d.files[t.Num].lastDrop == now
+		d.mu.Unlock()
+	}
+	return tried
 }
 
 // recordDrop records that table num could not be dropped.

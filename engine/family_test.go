@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
@@ -80,12 +81,12 @@ func testCompactReleasesEachFamily(t *testing.T) {
 	opts.Events = &Events{Compacted: func(info CompactionInfo) {
 		if info.Family != DefaultFamily {
 			synctest.Wait()
-			require.Less(t, len(db.defaultFamily.readState.Load().version.Levels[0]), bulkL0Tables)
+			require.Less(t, len(db.defaultFamily.readState.Load().version.Levels[0]), compaction.BulkL0Tables)
 			return
 		}
 		fill.Do(func() {
 			defer db.scheduler.drainCompactions(t.Context())() // as Compact does while it waits for tables
-			for range bulkL0Tables {
+			for range compaction.BulkL0Tables {
 				require.NoError(t, errors.Join(db.Put(item(0), nil, nil), db.Flush()))
 			}
 			synctest.Wait()

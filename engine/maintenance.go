@@ -39,7 +39,7 @@ func (db *DB) maintenanceLoop() {
 		}
 		db.shrinkWAL(&history)
 		db.checkSpace(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
-		db.sampleLoad() // for compactionThreads and shouldPostponeL0
+		db.sampleLoad() // for compactionThreads and hasBulkWrites
 		if idle == trimTicks {
 			db.trimWAL()
 		}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/compaction"
 )
 
 // TestBulkWritesPostponeL0 fills L0 with overlapping tables. Whether the writes count as bulk
@@ -21,8 +23,8 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 		wantL0    int
 	}{
 		"light writes":     {drainRate: fast, flushes: 4, wantL0: 0},
-		"bulk writes":      {drainRate: slow, flushes: bulkL0Tables - 1, wantL0: bulkL0Tables - 1},
-		"more bulk writes": {drainRate: slow, flushes: bulkL0Tables, wantL0: 0},
+		"bulk writes":      {drainRate: slow, flushes: compaction.BulkL0Tables - 1, wantL0: compaction.BulkL0Tables - 1},
+		"more bulk writes": {drainRate: slow, flushes: compaction.BulkL0Tables, wantL0: 0},
 		"the writes stop":  {drainRate: slow, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) }},
 		"the writes stop, and compactions have been slow": {
 			drainRate: 1, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) },

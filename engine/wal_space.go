@@ -19,7 +19,7 @@ import (
 //     held for a heavier one.
 //  3. Close flushes unless the WAL is small.
 //
-// The new tables can be tiny. compaction.CheaperInL0 keeps them from rewriting the base level.
+// The new tables can be tiny. The leveled policy keeps them from rewriting the base level.
 const (
 	maxWALExcess = 16 << 20
 	// stopWALExcess is the excess of the immutable memtables at which writes wait for their flush.

@@ -1,0 +1,147 @@
+package compaction
+
+import "github.com/cambiumdb/cambium/internal/lsm/manifest"
+
+// State holds the facts about one column family from which Pick chooses a compaction.
+type State struct {
+	Version *manifest.Version
+	Busy    *Reservations // may be nil
+	Policy  Policy
+	Options Options
+	Garbage *Garbage // the result of the last survey, or nil
+	// Reclaimed describes the garbage in blob files that takes no space anymore.
+	Reclaimed Reclaimed
+	// MaxRangeDeletes is the limit for PickRangeDeletes.
+	MaxRangeDeletes uint64
+	NowMillis       uint64
+	// FlushedSeq is a sequence number up to which no memtable holds or will hold an entry.
+	FlushedSeq uint64
+
+	Damage Damage // nil if the database has no damaged file
+	// DropTried holds the damaged tables that could not be dropped, if nothing has changed since.
+	DropTried map[uint64]bool
+
+	AwaitsRepair  bool // the application may be about to repair a damaged table
+	Backfilling   bool // a backfill may add older entries, so tombstones must stay
+	BlobsUnknown  bool // Reclaimed is incomplete, so blob files must not be collected
+	DiskBlocked   bool // a due compaction does not fit on the disk
+	LeaveToManual bool // a manual compaction would rewrite the output
+	DelaysWrites  bool // the number of sorted runs slows down writes
+	BulkWrites    bool // more L0 tables will arrive soon, and no caller waits for compactions
+	AfterRestart  bool // no flush has run since the restart, and no caller waits for compactions
+}
+
+// choice is the answer of a picker. The zero value leaves the decision to the next one.
+type choice struct {
+	plan      *Plan
+	wait      bool // even without a plan, no less urgent work may start
+	postponed bool // like wait, but time alone can end the wait
+}
+
+// pickers lists the kinds of work, most urgent first. The first choice wins.
+var pickers = []func(*State) choice{
+	(*State).dropDamaged,
+	(*State).awaitRepair,
+	(*State).deleteOnly,
+	(*State).urgentBlobGC,
+	(*State).excessRangeDeletes,
+	(*State).awaitManual,
+	(*State).garbageOnItsTurn,
+	(*State).byPolicy,
+	(*State).garbageIfIdle,
+	(*State).blobGC,
+	(*State).smallFiles,
+}
+
+// Pick returns the most urgent plan that does not conflict with s.Busy and reads no damaged file,
+// or nil. If postponed is true, there is no plan yet, and the caller should ask again later even if
+// the tree does not change. Pick is pure.
+func Pick(s State) (plan *Plan, postponed bool) {
+	if s.Damage != nil {
+		s.Busy = s.Busy.Avoiding(s.Damage)
+	}
+	for _, pick := range pickers {
+		if c := pick(&s); c != (choice{}) {
+			return c.plan, c.postponed
+		}
+	}
+	return nil, false
+}
+
+func (s *State) dropDamaged() choice {
+	return choice{plan: s.Damage.PickDrop(s.Version, s.Busy, s.DropTried)}
+}
+
+func (s *State) awaitRepair() choice { return choice{postponed: s.AwaitsRepair} }
+
+func (s *State) deleteOnly() choice {
+	if s.Backfilling {
+		return choice{}
+	}
+	return choice{plan: PickDeleteOnly(s.Version, s.Busy, s.NowMillis)}
+}
+
+func (s *State) urgentBlobGC() choice {
+	if !BlobGCUrgent(s.Damage.CollectableBlobs(s.Version), s.Reclaimed) {
+		return choice{}
+	}
+	return s.blobGC()
+}
+
+// excessRangeDeletes compacts an excess of range tombstones. Any other plan could read all of them,
+// so it waits unless this one may never run.
+func (s *State) excessRangeDeletes() choice {
+	plan, excess := PickRangeDeletes(s.Version, s.Busy, s.MaxRangeDeletes)
+	mayBeStuck := s.Damage != nil || s.DiskBlocked
+	return choice{plan: plan, wait: excess && !mayBeStuck}
+}
+
+func (s *State) awaitManual() choice { return choice{wait: s.LeaveToManual} }
+
+// While the policy has work, but does not delay writes, about one in reclaimTurn compactions may
+// reclaim space instead.
+const reclaimTurn = 3
+
+func (s *State) garbageOnItsTurn() choice {
+	if s.Version.Generation()%reclaimTurn != 0 || s.DelaysWrites {
+		return choice{}
+	}
+	return choice{plan: s.Garbage.Pick(s.Version, s.Busy)}
+}
+
+// byPolicy returns the policy's plan. While the leveled policy delays that plan, garbage is
+// reclaimed instead.
+func (s *State) byPolicy() choice {
+	c := choice{plan: s.Policy.Pick(s.Version, s.Busy)}
+	l, isLeveled := s.Policy.(*leveled)
+	if c.plan == nil || !isLeveled {
+		return c
+	}
+	if c = l.reviseL0(s, c.plan); c.plan != nil {
+		return c
+	}
+	if plan := s.Garbage.Pick(s.Version, s.Busy); plan != nil {
+		return choice{plan: plan}
+	}
+	return c
+}
+
+// garbageIfIdle reclaims space unless the policy has work that is waiting for tables, which
+// reclamation must not keep taking.
+func (s *State) garbageIfIdle() choice {
+	if s.Policy.Pick(s.Version, (*Reservations)(nil).Avoiding(s.Damage)) != nil {
+		return choice{}
+	}
+	return choice{plan: s.Garbage.Pick(s.Version, s.Busy)}
+}
+
+func (s *State) blobGC() choice {
+	if s.BlobsUnknown {
+		return choice{}
+	}
+	return choice{plan: PickBlobGC(s.Damage.CollectableBlobs(s.Version), s.Reclaimed, s.Busy, s.Options)}
+}
+
+func (s *State) smallFiles() choice {
+	return choice{plan: PickSmallFiles(s.Version, s.Busy, s.Options)}
+}
