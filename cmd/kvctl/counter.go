@@ -19,11 +19,31 @@ func (a *app) counterCommand() *cobra.Command {
 		`A counter is stored in the keys KEY#0, KEY#1 and so on, its shards, so that many nodes
 share its increments. KEY stores the number of shards. Do not change these keys with put
 or del.`)
-	open := func(c *client.Client, key []byte) splitKey { return c.SplitCounter(key) }
-	group.AddCommand(a.counterAddCommand(), a.counterGetCommand(), a.splitDelCommand("counter", open),
-		a.splitCreateCommand("counter", open, "create a counter, or add shards to it",
-			"Prints the resulting number of shards. Never removes a shard or changes the value."))
+	group.AddCommand(a.counterAddCommand(), a.counterGetCommand(), a.counterDelCommand(), a.counterCreateCommand())
 	return group
+}
+
+// splitCommand is like command, for a command whose first argument names a counter. do receives
+// the remaining arguments. Unless do returns a statusError, the command must be safe to repeat
+// after an unknown outcome.
+func (a *app) splitCommand(use, short, long string, args int, do func(ctx context.Context, c *client.Client, key []byte, args []string) error) *cobra.Command {
+	cmd := a.command(use, short, long, args, func(ctx context.Context, args []string) error {
+		key, err := a.parseKey(args[0])
+		if err != nil {
+			return err
+		}
+		err = a.withClient(ctx, func(c *client.Client) error { return do(ctx, c, key, args[1:]) })
+		switch e, ok := errors.AsType[*client.Error](err); {
+		case errors.As(err, new(*statusError)):
+		case errors.Is(err, client.ErrNotFound):
+			return &statusError{code: exitNotFound, err: err}
+		case ok && e.Outcome == client.Unknown:
+			return &statusError{code: exitUnknown, err: err, suggestion: "repeat the command"}
+		}
+		return err
+	})
+	a.hexFlag(cmd.Flags())
+	return cmd
 }
 
 // counterRetryFlags identify an increment with an unknown outcome.
@@ -98,5 +118,40 @@ func (a *app) counterGetCommand() *cobra.Command {
 				return err
 			}
 			return a.printer(false).Report(&counterResult{inspect.NewKey(key), total})
+		})
+}
+
+// createResult is the result of kvctl counter create.
+type createResult struct {
+	inspect.Key
+	Shards int `json:"shards"`
+}
+
+// WriteText writes only the number of shards.
+func (r *createResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, "shards:", r.Shards) }
+
+func (a *app) counterCreateCommand() *cobra.Command {
+	var shards int
+	cmd := a.splitCommand("create KEY --shards N", "create a counter, or add shards to it",
+		"Prints the resulting number of shards. Never removes a shard or changes the value.", 1,
+		func(ctx context.Context, c *client.Client, key []byte, _ []string) error {
+			n, err := c.SplitCounter(key).Create(ctx, shards)
+			if err != nil {
+				return err
+			}
+			return a.printer(false).Report(&createResult{inspect.NewKey(key), n})
+		})
+	cmd.Flags().IntVar(&shards, "shards", 0, "number of keys over which the counter is split, from 1 to 1024")
+	_ = cmd.MarkFlagRequired("shards")
+	return cmd
+}
+
+func (a *app) counterDelCommand() *cobra.Command {
+	return a.splitCommand("del KEY", "delete a counter with all of its shards", "Succeeds even if the counter does not exist.", 1,
+		func(ctx context.Context, c *client.Client, key []byte, _ []string) error {
+			if err := c.SplitCounter(key).Delete(ctx); err != nil {
+				return err
+			}
+			return a.printer(false).Report(&writeResult{"counter del", inspect.NewKey(key), true})
 		})
 }

@@ -35,8 +35,8 @@
 //
 // # Split keys
 //
-// A [SplitCounter] or a [SplitSet] spreads a counter or a set that receives many writes over
-// several keys, and so over several nodes.
+// A [SplitCounter] spreads a counter that receives many writes over several keys, and so over
+// several nodes.
 //
 // # Errors
 //

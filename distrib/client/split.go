@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,8 +17,8 @@ import (
 )
 
 // A split key consists of ordinary keys, and the nodes know nothing about it. KEY holds the layout:
-// the type, the number of shards and a random generation. KEY#0, KEY#1 and so on hold the shards,
-// each tagged with that generation. A shard is empty if it is absent or has another generation.
+// the number of shards and a random generation. KEY#0, KEY#1 and so on hold the shards, each tagged
+// with that generation. A shard is empty if it is absent or has another generation.
 // split_format.go has the encodings.
 //
 // Clients cache the layout, so that a write involves only one shard. Four invariants make a stale
@@ -51,18 +50,13 @@ var (
 	shardSuffix       = regexp.MustCompile(`#[0-9]+$`)
 )
 
-// splitKey is the part that counters and sets have in common.
+// splitKey manages the layout and the shards of a SplitCounter.
 type splitKey struct {
 	client *Client
-	kind   string // kindCounter or kindSet
 	key    []byte
 
 	cached    atomic.Pointer[layout] // nil if the key was not found, or has not been read
 	refreshAt atomic.Int64           // on the scale of Client.now
-}
-
-func (c *Client) newSplitKey(kind string, key []byte) *splitKey {
-	return &splitKey{client: c, kind: kind, key: bytes.Clone(key)}
 }
 
 func (s *splitKey) shardKey(i int) []byte { return fmt.Appendf(nil, "%s#%d", s.key, i) }
@@ -85,7 +79,7 @@ func (s *splitKey) readLayout(ctx context.Context) (layout, error) {
 	if err != nil {
 		return layout{}, err
 	}
-	return decodeLayout(item, s.kind)
+	return decodeLayout(item)
 }
 
 // load reads the layout into the cache, after it has finished any delete that is in progress. The
@@ -171,9 +165,6 @@ func (s *splitKey) create(ctx context.Context, shards int) (int, error) {
 		if err != nil || l.shards >= shards {
 			return l.shards, err
 		}
-		if l.exists() && s.kind == kindSet {
-			return 0, invalid("key", s.key, fmt.Errorf("the set has %d shards and cannot grow to %d; copy its members to a new set", l.shards, shards))
-		}
 		if err := s.writeLayout(ctx, l, shards); err != nil {
 			return 0, err
 		}
@@ -194,7 +185,7 @@ func (s *splitKey) writeLayout(ctx context.Context, old layout, shards int) erro
 	}
 	next, expected := old, Expected{Value: old.encode()}
 	if !old.exists() {
-		next, expected = newLayout(s.kind), Expected{Absent: true}
+		next, expected = newLayout(), Expected{Absent: true}
 	}
 	next.shards = shards
 	_, err = s.client.CompareAndSwap(ctx, s.key, expected, next.encode(), SwapOptions{})
@@ -259,9 +250,7 @@ func (s *splitKey) payload(ctx context.Context, l layout, item *Item) ([]byte, e
 // update atomically replaces the payload of a shard with the result of change. The error has the
 // outcome Unknown only if it comes from that write.
 func (s *splitKey) update(ctx context.Context, l layout, shard int, change func(key, payload []byte) ([]byte, error)) error {
-	// A client that receives an uncommitted value and then writes nothing stalls the shard's
-	// pipeline. That would be common with sets, where a member often needs no change.
-	o := UpdateOptions{Level: linearizableLevel, MaxAttempts: maxShardAttempts, AllowUncommitted: s.kind == kindCounter}
+	o := UpdateOptions{Level: linearizableLevel, MaxAttempts: maxShardAttempts, AllowUncommitted: true}
 	_, err := s.client.updateLinearizable(ctx, s.shardKey(shard), func(item *Item) ([]byte, error) {
 		return s.nextValue(ctx, l, item, change)
 	}, o)
@@ -348,12 +337,12 @@ func (s *splitKey) describe(op string, err error) error {
 	if err == nil {
 		return nil
 	}
-	prefix := fmt.Sprintf("%s %s %.64q", s.kind, op, s.key)
+	prefix := fmt.Sprintf("counter %s %.64q", op, s.key)
 	if errors.Is(err, ErrNotFound) {
 		return fmt.Errorf("%s: %w", prefix, err)
 	}
 	e := toError(err)
-	e.Op, e.Message = s.kind+" "+op, prefix+": "+strings.TrimPrefix(e.Message, fmt.Sprintf("key %q: ", s.key))
+	e.Op, e.Message = "counter "+op, prefix+": "+strings.TrimPrefix(e.Message, fmt.Sprintf("key %q: ", s.key))
 	if !e.Is(ErrOverloaded) { // the other suggestions, such as a weaker level, are for ordinary keys
 		e.Suggestion = ""
 	}

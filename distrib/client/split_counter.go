@@ -29,7 +29,7 @@ type SplitCounter struct{ split *splitKey }
 // than the longest key, and must not end in # and a number. SplitCounter sends no request, and the
 // counter need not exist.
 func (c *Client) SplitCounter(key []byte) *SplitCounter {
-	return &SplitCounter{c.newSplitKey(kindCounter, key)}
+	return &SplitCounter{&splitKey{client: c, key: bytes.Clone(key)}}
 }
 
 // Create creates the counter with 1 to 1024 shards, or adds shards if it has fewer. It never

@@ -43,29 +43,3 @@ func ExampleSplitCounter() {
 	check(views.Delete(ctx))
 	// Output: 8 views in 32 shards
 }
-
-func ExampleSplitSet() {
-	c := connect()
-	defer c.Close()
-	ctx := context.Background()
-
-	online := c.SplitSet([]byte("online"))
-	for _, user := range []string{"grace", "ada", "edsger", "ada"} {
-		added, err := online.Add(ctx, []byte(user))
-		check(err)
-		fmt.Println(user, added)
-	}
-	_, err := online.Remove(ctx, []byte("edsger"))
-	check(err)
-
-	members, err := online.Members(ctx)
-	check(err)
-	fmt.Printf("%s\n", members)
-	check(online.Delete(ctx))
-	// Output:
-	// grace true
-	// ada true
-	// edsger true
-	// ada false
-	// [ada grace]
-}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"math/big"
 	"math/rand/v2"
@@ -10,44 +9,37 @@ import (
 
 // The values of a split key. docs/cluster/split-keys.md describes them for other clients.
 const (
-	layoutFormat = "cambium-split/1 %s generation=%016x shards=%d deleting=%t"
+	layoutFormat = "cambium-split/1 counter generation=%016x shards=%d deleting=%t"
 	shardFormat  = "cambium-shard/1 generation=%016x\n" // followed by the payload
-
-	kindCounter = "counter"
-	kindSet     = "set"
 )
 
 // layout is the value that is stored under the name of a split key. The zero value stands for an
 // absent key.
 type layout struct {
-	kind       string
 	generation uint64 // random and not 0; tells a key from an earlier one with the same name
 	shards     int
 	deleting   bool
 }
 
-func newLayout(kind string) layout { return layout{kind: kind, generation: max(rand.Uint64(), 1)} }
+func newLayout() layout { return layout{generation: max(rand.Uint64(), 1)} }
 
 func (l layout) exists() bool { return l.generation != 0 }
 
 func (l layout) encode() []byte {
-	return fmt.Appendf(nil, layoutFormat, l.kind, l.generation, l.shards, l.deleting)
+	return fmt.Appendf(nil, layoutFormat, l.generation, l.shards, l.deleting)
 }
 
-// decodeLayout returns the layout in item, which must be of the given kind or absent.
-func decodeLayout(item *Item, kind string) (l layout, err error) {
+// decodeLayout returns the layout in item, or the zero layout if item is absent.
+func decodeLayout(item *Item) (l layout, err error) {
 	live := item.Live()
 	if len(live) == 0 {
 		return layout{}, nil
 	}
 	const longest = 128
 	data := live[0].Data[:min(len(live[0].Data), longest)]
-	_, err = fmt.Sscanf(string(data), layoutFormat, &l.kind, &l.generation, &l.shards, &l.deleting)
-	switch {
-	case err != nil, len(live) > 1, !l.exists(), l.shards < 1, l.shards > maxShards, !bytes.Equal(l.encode(), live[0].Data):
-		return layout{}, wrongType(item.Key, "split "+kind)
-	case l.kind != kind:
-		return layout{}, invalid("key", item.Key, fmt.Errorf("%w: it holds a split %s, not a split %s", ErrWrongType, l.kind, kind))
+	_, err = fmt.Sscanf(string(data), layoutFormat, &l.generation, &l.shards, &l.deleting)
+	if err != nil || len(live) > 1 || !l.exists() || l.shards < 1 || l.shards > maxShards || !bytes.Equal(l.encode(), live[0].Data) {
+		return layout{}, wrongType(item.Key, "split counter")
 	}
 	return l, nil
 }
@@ -86,32 +78,6 @@ func decodeSum(key, payload []byte) (*big.Int, error) {
 		}
 	}
 	return nil, wrongType(key, "shard of a counter")
-}
-
-// encodeMembers returns the payload of a set's shard. Each member is preceded by its length as a
-// uvarint. members must be sorted.
-func encodeMembers(members [][]byte) (payload []byte) {
-	for _, m := range members {
-		payload = append(binary.AppendUvarint(payload, uint64(len(m))), m...)
-	}
-	return payload
-}
-
-// decodeMembers is the inverse of encodeMembers. The members alias payload.
-func decodeMembers(key, payload []byte) (members [][]byte, err error) {
-	for len(payload) > 0 {
-		length, n := binary.Uvarint(payload)
-		if n <= 0 || length > uint64(len(payload)-n) {
-			return nil, wrongType(key, "shard of a set")
-		}
-		end := n + int(length)
-		member := payload[n:end:end]
-		if len(members) > 0 && bytes.Compare(members[len(members)-1], member) >= 0 {
-			return nil, wrongType(key, "shard of a set")
-		}
-		members, payload = append(members, member), payload[end:]
-	}
-	return members, nil
 }
 
 func wrongType(key []byte, want string) error {

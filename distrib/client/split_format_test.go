@@ -18,16 +18,17 @@ func itemWith(values ...[]byte) *Item {
 
 // TestSplitFormat pins the stored bytes and the hashes, on which all clients must agree.
 func TestSplitFormat(t *testing.T) {
-	l := layout{kind: kindSet, generation: 0xabc, shards: 1000}
-	require.Equal(t, "cambium-split/1 set generation=0000000000000abc shards=1000 deleting=false", string(l.encode()))
-	require.Equal(t, "cambium-shard/1 generation=0000000000000abc\n\x00\x02ab", string(encodeShard(0xabc, encodeMembers([][]byte{{}, []byte("ab")}))))
-	require.EqualValues(t, uint64(0x900150983cd24fb0)%1000, shardOfMember([]byte("abc"), l))
+	l := layout{generation: 0xabc, shards: 1000}
+	require.Equal(t, "cambium-split/1 counter generation=0000000000000abc shards=1000 deleting=false", string(l.encode()))
+	require.Equal(t, "cambium-shard/1 generation=0000000000000abc\n-12", string(encodeShard(0xabc, []byte("-12"))))
 	require.Equal(t, []byte{0x37, 0x47, 0x08, 0xff, 0xf7, 0x71, 0x5d, 0xd5}, new(nextRetryID(distrib.OpID{}))[:8])
 
-	_, err := decodeLayout(itemWith(l.encode(), l.encode()), kindSet)
+	_, err := decodeLayout(itemWith(l.encode(), l.encode()))
 	require.ErrorIs(t, err, ErrWrongType, "siblings")
 	_, _, err = decodeShard(itemWith(encodeShard(1, nil), encodeShard(1, nil)))
 	require.ErrorIs(t, err, ErrWrongType, "siblings")
+	_, err = decodeLayout(itemWith([]byte("cambium-split/1 set generation=0000000000000abc shards=16 deleting=false")))
+	require.ErrorIs(t, err, ErrWrongType, "a split set of release 0.3.0")
 }
 
 // A write must not be conditional on the ID of an uncommitted retry, because another retry may
@@ -46,13 +47,11 @@ func TestNoWriteBuildsOnAnUncommittedRetry(t *testing.T) {
 
 // FuzzSplitValues checks that a value is either refused or decoded without loss.
 func FuzzSplitValues(f *testing.F) {
-	f.Add(layout{kind: kindCounter, generation: 1, shards: 16, deleting: true}.encode())
-	f.Add(append(layout{kind: kindCounter, generation: 1, shards: 16}.encode(), ' '))
+	f.Add(layout{generation: 1, shards: 16, deleting: true}.encode())
+	f.Add(append(layout{generation: 1, shards: 16}.encode(), ' '))
 	f.Add(encodeShard(1, []byte("-12")))
-	f.Add(encodeShard(1, []byte("\x01a\x01b")))
-	f.Add(encodeShard(1, []byte("\x01b\x01a")))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if l, err := decodeLayout(itemWith(b), kindCounter); err == nil {
+		if l, err := decodeLayout(itemWith(b)); err == nil {
 			require.Equal(t, b, l.encode())
 		}
 		generation, payload, err := decodeShard(itemWith(b))
@@ -61,8 +60,5 @@ func FuzzSplitValues(f *testing.F) {
 		}
 		require.Equal(t, b, encodeShard(generation, payload))
 		_, _ = decodeSum(nil, payload)
-		if members, err := decodeMembers(nil, payload); err == nil {
-			require.IsIncreasing(t, members)
-		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrWrongType means that a key holds a collection where a string was needed. It also means that
-// the key of a SplitCounter, a SplitSet or one of their shards holds a different kind of value.
+// the key of a SplitCounter or of one of its shards holds a different kind of value.
 // That value was not changed. The error also matches ErrInvalid.
 var ErrWrongType = errors.New("wrong type")
 

@@ -27,8 +27,6 @@ type frozenCluster struct {
 	LockVersion uint64
 }
 
-var frozenMembers = []string{"a", "b", "c", "d"}
-
 // TestFrozenCluster starts the nodes of every release at new addresses.
 func TestFrozenCluster(t *testing.T) {
 	t.Parallel()
@@ -55,11 +53,6 @@ func TestFrozenCluster(t *testing.T) {
 		sum, err := kv.SplitCounter([]byte("counter")).Value(ctx)
 		require.NoError(t, err)
 		require.EqualValues(t, -42, sum)
-		for _, member := range frozenMembers {
-			found, err := kv.SplitSet([]byte("set")).Contains(ctx, []byte(member))
-			require.NoError(t, err)
-			require.True(t, found, member)
-		}
 		if n := c.nodes["n1"]; n.view().Topology.ClusterVersion() < version.V14 {
 			do := redisSession(t, n.RESPAddr(), 0, "quorum")
 			require.Regexp(t, "^NEEDUPGRADE .*finalize-upgrade", do("flushdb"))
@@ -176,13 +169,9 @@ func (c *testCluster) writeFrozenKeys() frozenCluster {
 		require.NoError(c.t, err)
 		want.LockVersion = put.Version
 	}
-	counter, set := kv.SplitCounter([]byte("counter")), kv.SplitSet([]byte("set"))
+	counter := kv.SplitCounter([]byte("counter"))
 	must(counter.Create(ctx, 2))
 	require.NoError(c.t, counter.Add(ctx, -42))
-	must(set.Create(ctx, 3))
-	for _, member := range frozenMembers {
-		must(set.Add(ctx, []byte(member)))
-	}
 	return want
 }
 

@@ -115,7 +115,7 @@ func (r *restoration) inspectShard(ctx context.Context, i int, meter *progressMe
 		size.add(key, e.Siblings)
 		if name, ok := r.selector.cutsSplitKey(key, e.Siblings); ok {
 			r.splitWarning.Do(func() {
-				r.opts.Warn(fmt.Sprintf("the prefix selects shards of the split counter or set %q but not that key, so it will be absent; "+
+				r.opts.Warn(fmt.Sprintf("the prefix selects shards of the split counter %q but not that key, so it will be absent; "+
 					"use its name as the prefix to restore it", name))
 			})
 		}

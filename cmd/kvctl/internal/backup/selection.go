@@ -151,12 +151,12 @@ func checkKeyLength(namespace string, key []byte) error {
 	return nil
 }
 
-// shardValuePrefix starts the value of a shard of a split counter or set; see
+// shardValuePrefix starts the value of a shard of a split counter; see
 // docs/cluster/split-keys.md.
 const shardValuePrefix = "cambium-shard/"
 
-// cutsSplitKey reports whether a selected key is a shard of a split counter or set whose own key
-// the prefix does not select. It also returns the name of that counter or set. The shards of NAME
+// cutsSplitKey reports whether a selected key is a shard of a split counter whose own key
+// the prefix does not select. It also returns the name of that counter. The shards of NAME
 // are NAME#0, NAME#1 and so on, so a prefix that selects NAME selects all of them.
 func (s *selector) cutsSplitKey(key []byte, siblings []*api.BackupSibling) (name []byte, ok bool) {
 	i := bytes.LastIndexByte(key, '#')

@@ -93,7 +93,7 @@ func TestSelectiveRestore(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Len(t, warnings, 1)
-	require.Contains(t, warnings[0], `split counter or set "hits"`)
+	require.Contains(t, warnings[0], `split counter "hits"`)
 	sum, err := c.client("whole").SplitCounter([]byte("hits")).Value(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, sum)

@@ -62,10 +62,6 @@ func createCounter(ctx context.Context, c *client.Client) error {
 	return errorOf(c.SplitCounter(keyA).Create(ctx, 1))
 }
 
-func createSet(ctx context.Context, c *client.Client) error {
-	return errorOf(c.SplitSet(keyA).Create(ctx, 1))
-}
-
 // take breaks out of a sequence after n elements. It continues after an error, which must be last.
 func take[T any](x *trial, n int, sequence iter.Seq2[T, error]) (last error) {
 	for _, err := range sequence {
@@ -201,12 +197,6 @@ var clientScenarios = []scenario{
 	{"SplitCounter.Retry", createCounter, func(x *trial) error {
 		return x.client.SplitCounter(keyA).Retry(x.ctx, 1, &client.Error{Key: []byte("d/a#0"), OpID: distrib.OpID{1}, Since: distrib.TimestampOf(time.Now())})
 	}},
-	{"Client.SplitSet SplitSet.Create", nil, func(x *trial) error { return createSet(x.ctx, x.client) }},
-	{"SplitSet.Add SplitSet.Contains SplitSet.Members SplitSet.Remove", createSet, func(x *trial) error {
-		set := x.client.SplitSet(keyA)
-		return cmp.Or(errorOf(set.Add(x.ctx, keyB)), errorOf(set.Contains(x.ctx, keyB)), errorOf(set.Members(x.ctx)), errorOf(set.Remove(x.ctx, keyB)))
-	}},
-	{"SplitSet.Delete", createSet, func(x *trial) error { return x.client.SplitSet(keyA).Delete(x.ctx) }},
 }
 
 var storeScenarios = []scenario{
@@ -249,7 +239,7 @@ func TestEveryCallHasScenario(t *testing.T) {
 		covered = append(covered, strings.Fields(s.calls)...)
 	}
 	calls := append(callsWithContext(t, distribDir+"/client"), callsWithContext(t, distribDir+"/valkeyriestore")...)
-	for _, handle := range []any{new(client.Client), new(client.Lock), new(client.SplitCounter), new(client.SplitSet), new(store.Store), new(store.Locker)} {
+	for _, handle := range []any{new(client.Client), new(client.Lock), new(client.SplitCounter), new(store.Store), new(store.Locker)} {
 		pointer := reflect.TypeOf(handle)
 		for _, methods := range []reflect.Type{pointer, pointer.Elem()} {
 			for m := range methods.Methods() {

@@ -415,8 +415,6 @@ func TestSplitKeyLeavesOtherValuesAlone(t *testing.T) {
 			"grow over a shard":   second(counter.Create(ctx, 2)),
 			"add to a shard":      counter.Add(ctx, 1),
 			"read a shard":        second(counter.Value(ctx)),
-			"use as a set":        second(c.SplitSet(splitName).Add(ctx, nil)),
-			"delete as a set":     c.SplitSet(splitName).Delete(ctx),
 		} {
 			require.ErrorIs(t, err, client.ErrWrongType, name)
 			requireOutcome(t, err, client.Failed)
@@ -432,57 +430,5 @@ func TestSplitKeyLeavesOtherValuesAlone(t *testing.T) {
 		require.NoError(t, c.SplitCounter([]byte(longest)).Add(ctx, 1))
 		require.ErrorIs(t, c.SplitCounter([]byte(longest+"k")).Add(ctx, 1), client.ErrInvalid)
 		require.ErrorIs(t, c.SplitCounter(nil).Add(ctx, 1), client.ErrInvalid)
-	})
-}
-
-func TestSplitSet(t *testing.T) {
-	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
-		ctx, set := t.Context(), s.open().SplitSet(splitName)
-		is := func(result bool, err error) bool {
-			assert.NoError(t, err)
-			return result
-		}
-		require.False(t, is(set.Remove(ctx, nil)))
-		require.False(t, is(set.Contains(ctx, nil)))
-		_, err := set.Members(ctx)
-		require.ErrorIs(t, err, client.ErrNotFound, "only Add creates the set")
-
-		// Each member is added and removed by several writers, and exactly one of them succeeds.
-		members := [][]byte{{}, {0}, []byte("a"), []byte("a\nb"), []byte("b"), {0xff}}
-		countChanges := func(change func(context.Context, []byte) (bool, error), members [][]byte) int {
-			var changes atomic.Int64
-			var all sync.WaitGroup
-			for i := range 3 * len(members) {
-				all.Go(func() {
-					if is(change(ctx, members[i%len(members)])) {
-						changes.Add(1)
-					}
-				})
-			}
-			all.Wait()
-			return int(changes.Load())
-		}
-		require.Equal(t, len(members), countChanges(set.Add, members))
-		require.Equal(t, 2, countChanges(set.Remove, members[4:]))
-		got, err := set.Members(ctx)
-		require.NoError(t, err)
-		require.Equal(t, members[:4], got)
-		require.True(t, is(set.Contains(ctx, members[3])))
-		require.False(t, is(set.Contains(ctx, members[4])))
-
-		// Another client replaces the set with one that maps the members to other shards.
-		other := s.open().SplitSet(splitName)
-		require.NoError(t, other.Delete(ctx))
-		_, err = other.Create(ctx, 1)
-		require.NoError(t, err)
-		require.True(t, is(other.Add(ctx, members[4])))
-		require.True(t, is(set.Contains(ctx, members[4])))
-		require.False(t, is(set.Contains(ctx, members[3])))
-
-		large := make([]byte, 600<<10)
-		require.True(t, is(set.Add(ctx, large)))
-		_, err = set.Add(ctx, large[1:])
-		require.ErrorIs(t, requireOutcome(t, err, client.Failed), client.ErrTooLarge)
-		require.True(t, is(set.Remove(ctx, large)))
 	})
 }
