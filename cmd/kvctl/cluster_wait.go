@@ -153,7 +153,7 @@ func (a *app) awaitChange(ctx context.Context, c *client.Client, t *changeTracke
 }
 
 // pollChange asks the members, and then any node that answers. A forwarded port may lead only to a
-// node that has left, or to one of release 0.2.0, which the client cannot find by name.
+// node that has left.
 func (a *app) pollChange(ctx context.Context, c *client.Client, t *changeTracker, turn int) (changeState, error) {
 	state, failed := a.pollNodes(ctx, c, t, t.pollOrder(c.Members(), turn))
 	if failed == nil {

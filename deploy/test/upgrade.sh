@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows the runbook's upgrade from the real release 0.2.0, under the checked loads of both
+# Follows the runbook's upgrade from the real release 0.3.0, under the checked loads of both
 # releases' Go clients.
 . deploy/test/lib.sh
 . deploy/test/load.sh
@@ -9,16 +9,8 @@ addresses=127.0.0.1:7800,127.0.0.2:7800,127.0.0.3:7800
 pids=()
 list='{"key": "queue", "type": "list", "members": [{"name": "first"}]}'
 
-# build_old builds the release's commands unchanged. It adds checkedload to the release's test code.
 build_old() {
-  local source=$tools/cambium-0.2.0 testing=distrib/internal/testing
-  go build -C "$source" -buildvcs=false -o "$old/" ./cmd/kvnode ./cmd/kvctl
-  mkdir -p "$old"/src/{chaos,checkedload}
-  cp "$source/$testing"/chaos/*.go "$old/src/chaos"
-  cp $checkedload/main.go "$old/src/checkedload"
-  sed -i "s/keyPrefix/KeyPrefix/g; s|distrib/node/internal/testing|$testing|" "$old"/src/*/*.go
-  mount -t overlay -o "lowerdir=$old/src:$source/$testing" none "$source/$testing"
-  go build -C "$source" -buildvcs=false -o "$old/" ./$testing/checkedload
+  go build -C "$tools/cambium-0.3.0" -buildvcs=false -o "$old/" ./cmd/kvnode ./cmd/kvctl ./$checkedload
 }
 
 # node DIR N runs node nN with the kvnode in DIR.
@@ -74,53 +66,52 @@ reach() {
   PATH=$old:$PATH write_keys "$1-old"
   verify_keys
   PATH=$old:$PATH verify_keys
+  verify_collections
   say "$1: $2"
 }
 
-# refuse_collections checks that neither a new node nor an old one stores a collection.
-refuse_collections() {
-  refuses finalize-upgrade redis-cli -e hset profile name Ada
-  refuses finalize-upgrade kvctl --endpoint 127.0.0.3:7800 load - <<<"$list"
-  prints '^0$' redis-cli exists profile queue
+write_collections() {
+  prints '^1$' redis-cli hset profile name Ada
+  prints '^loaded 1 ' "$old/kvctl" load - <<<"$list"
 }
 
+# verify_collections reads the collections on every node, with both releases of kvctl.
 verify_collections() {
-  prints '^Ada$' redis-cli -h 127.0.0.2 hget profile name
-  prints '^first$' redis-cli -h 127.0.0.3 lindex queue 0
-  prints '^hash.name=Ada$' kvctl get profile
-  refuses "holds a hash" "$old/kvctl" get profile
+  local i
+  for i in 1 2 3; do
+    prints '^Ada$' redis-cli -h 127.0.0.$i hget profile name
+    prints '^first$' redis-cli -h 127.0.0.$i lindex queue 0
+    prints '^hash.name=Ada$' kvctl --endpoint 127.0.0.$i:7800 get profile
+    prints '^hash.name=Ada$' "$old/kvctl" --endpoint 127.0.0.$i:7800 get profile
+  done
 }
 
 build_old
-prints 'version 0\.2\.0' "$old/kvnode" --version
+prints 'version 0\.3\.0' "$old/kvnode" --version
 export CAMBIUM_ENDPOINT=$addresses
 for i in 1 2 3; do start "$old" $i; done
 await_ready 1 2 3
 for program in "$old/checkedload" "$work/checkedload"; do
   start_load "$program" n1=127.0.0.1:7800,n2=127.0.0.2:7800,n3=127.0.0.3:7800
 done
-reach original "13 13 13 13"
+write_collections
+reach original "14 14 14 14"
 prints . "$old/kvctl" backup create "$work/backups"
 cp -r "$work/backups" "$work/old-backups"
 cp "$work/keys" "$work/old-keys"
 
 replace "$new" 1 2
-reach mixed "13 14 14 13"
-refuse_collections
+reach mixed "14 15 15 14"
 refuses "upgrade them first: n3" kvctl cluster finalize-upgrade
 replace "$new" 3
-reach unfinalized "13 14 14 14"
-refuse_collections
+reach unfinalized "14 15 15 15"
 replace "$old" 1 2 3
-reach rollback "13 13 13 13"
+reach rollback "14 14 14 14"
 replace "$new" 3 2 1
 prints . kvctl cluster finalize-upgrade
-reach finalized "14 14 14 14"
-prints '^1$' redis-cli hset profile name Ada
-prints '^loaded 1 ' kvctl load - <<<"$list"
-verify_collections
+reach finalized "15 15 15 15"
 
-within 30 prints '^cambium_cluster_version 14$' curl -fsS 127.0.0.3:7801/metrics
+within 30 prints '^cambium_cluster_version 15$' curl -fsS 127.0.0.3:7801/metrics
 stop 3
 refuses "incompatible version" node "$old" 3
 start "$new" 3
@@ -128,17 +119,18 @@ await_ready 3
 verify_loads
 verify_keys
 
-say "a new backup follows the old one, and both restore into new clusters"
-prints . kvctl backup create "$work/backups"
-for prefix in old- ""; do
-  recreate "$new"
-  prints . kvctl backup verify "$work/${prefix}backups"
-  prints . kvctl backup restore "$work/${prefix}backups"
-  verify_keys "$work/${prefix}keys"
-done
-verify_collections
+# restore NODES KVCTL PREFIX restores a backup into a new cluster, with the programs in those directories.
+restore() {
+  recreate "$1"
+  prints . "$2/kvctl" backup verify "$work/$3backups"
+  prints . "$2/kvctl" backup restore "$work/$3backups"
+  verify_keys "$work/$3keys"
+  verify_collections
+}
 
-say "the old release does not restore a collection as a string"
-recreate "$old"
-refuses "finalize-upgrade; the cluster is unchanged" kvctl backup restore "$work/backups"
-refuses "a tombstone has a value" "$old/kvctl" backup restore "$work/backups"
+say "a new backup follows the old one, and each release restores the backups of the other"
+prints . kvctl backup create "$work/backups"
+restore "$new" "$new" old-
+within 30 prints '^15 15 15 15$' versions
+restore "$new" "$old" ""
+restore "$old" "$new" ""

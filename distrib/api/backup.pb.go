@@ -432,7 +432,7 @@ type ExportRequest struct {
 	// The fingerprints of records that the caller has, in order. The response omits those records.
 	Known []uint64 `protobuf:"fixed64,5,rep,packed,name=known,proto3" json:"known,omitempty"`
 	// If not empty, the page ends at this key or earlier. The key must follow the start of the page,
-	// but need not exist. Nodes of 0.2.0 ignore known and through.
+	// but need not exist.
 	Through       []byte `protobuf:"bytes,6,opt,name=through,proto3" json:"through,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -523,7 +523,7 @@ type ExportResponse struct {
 	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
 	// A hash of the keys and versions of this page, including the omitted ones. kvctl 0.2.0 uses it.
 	Hash uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
-	// For each element of known, whether the page has omitted that record. Nodes of 0.2.0 send none.
+	// For each element of known, whether the page has omitted that record.
 	Unchanged []bool `protobuf:"varint,6,rep,packed,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// The IEEE CRC-32 of the keys of those records, which reveals a collision of fingerprints.
 	UnchangedChecksum uint32 `protobuf:"fixed32,7,opt,name=unchanged_checksum,json=unchangedChecksum,proto3" json:"unchanged_checksum,omitempty"`
@@ -930,7 +930,7 @@ type BeginRestoreResponse struct {
 	// Distinguishes the restore from a cancelled one of the same backup. It is 0 after a dry run that
 	// finds no restore in progress.
 	RestoreId uint64 `protobuf:"varint,3,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
-	// The cluster version allows collections.
+	// Always true. Without it, kvctl 0.3.0 refuses to restore a collection.
 	AcceptsCollections bool `protobuf:"varint,4,opt,name=accepts_collections,json=acceptsCollections,proto3" json:"accepts_collections,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache

@@ -237,7 +237,7 @@ type HelloResponse struct {
 	BootstrapExpect uint32 `protobuf:"varint,12,opt,name=bootstrap_expect,json=bootstrapExpect,proto3" json:"bootstrap_expect,omitempty"`
 	// The gRPC addresses that other nodes have reported to the callee, and that its topology lacks.
 	Moved []string `protobuf:"bytes,13,rep,name=moved,proto3" json:"moved,omitempty"`
-	// The callee's clock, in milliseconds since the Unix epoch. Release 0.2.0 does not send it.
+	// The callee's clock, in milliseconds since the Unix epoch.
 	NowMs int64 `protobuf:"varint,16,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	// The callee's compatibility window.
 	Versions      string `protobuf:"bytes,30,opt,name=versions,proto3" json:"versions,omitempty"`
@@ -406,8 +406,7 @@ type StageRequest struct {
 	Callee uint64 `protobuf:"varint,21,opt,name=callee,proto3" json:"callee,omitempty"`
 	// The callee must check its health, and fill in only StageResponse.health.
 	CheckHealth bool `protobuf:"varint,22,opt,name=check_health,json=checkHealth,proto3" json:"check_health,omitempty"`
-	// The callee must cache its topology on disk, and fill in only StageResponse.epoch. Release 0.2.0
-	// ignores this field.
+	// The callee must cache its topology on disk, and fill in only StageResponse.epoch.
 	PersistTopology bool `protobuf:"varint,30,opt,name=persist_topology,json=persistTopology,proto3" json:"persist_topology,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -969,9 +968,9 @@ type RingResponse struct {
 	// The cluster's time in milliseconds since the Unix epoch, or 0 if the node has not verified its
 	// clock. See PutRequest.since.
 	TimeMs int64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The name of the node that responds. Release 0.2.0 leaves it empty.
+	// The name of the node that responds.
 	Node string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
-	// The version of the stored formats. Release 0.2.0 leaves it 0.
+	// The version of the stored formats.
 	ClusterVersion uint32 `protobuf:"varint,11,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

@@ -767,7 +767,7 @@ type GetRequest struct {
 	// Return the siblings without their values, which the replicas then need not load or send. Such
 	// a get repairs nothing, and excludes repair, uncommitted and max_staleness_ms. If it would be
 	// linearizable, it reads a strict QUORUM instead, which sees every acknowledged linearizable
-	// write. Release 0.2.0 ignores this field.
+	// write.
 	OmitValues bool `protobuf:"varint,7,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -1192,8 +1192,7 @@ type PutRequest struct {
 	Ticket []byte `protobuf:"bytes,10,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// As in GetRequest.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The type of value. The node validates a collection, and refuses it before cluster version 14.
-	// A node of release 0.2.0 would store a string, so check RingResponse.cluster_version first.
+	// The type of value. The node validates a collection.
 	Type ValueType `protobuf:"varint,11,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	// As in GetRequest, for Failure.current.
 	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
@@ -2090,8 +2089,7 @@ type ScanRequest struct {
 	Reverse bool `protobuf:"varint,10,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	// The tags of up to 1000 entries that the client already has; see ScanEntry.known. An entry's tag
 	// is the WatchRequest.tag of its key, plus the first 8 bytes of the SHA-256 of its context. With
-	// keys_only, the scan thus names the changed keys and moves no values. Release 0.2.0 ignores
-	// this field.
+	// keys_only, the scan thus names the changed keys and moves no values.
 	KnownTags []uint64 `protobuf:"fixed64,11,rep,packed,name=known_tags,json=knownTags,proto3" json:"known_tags,omitempty"`
 	// Return only the keys of this namespace. If it is empty, return the keys outside any namespace.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`

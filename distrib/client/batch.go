@@ -75,7 +75,7 @@ func (c *Client) putSome(ctx context.Context, writes []Write, indexes []int, res
 		func(i int) *operation {
 			w := &writes[indexes[i]]
 			r := &results[indexes[i]]
-			list[i], r.Err = c.newWrite(ctx, putName, w.Key, w.Value, w.Options)
+			list[i], r.Err = c.newWrite(putName, w.Key, w.Value, w.Options)
 			if r.Err != nil {
 				return nil
 			}

@@ -93,8 +93,6 @@ type Client struct {
 	operations sync.Pool // of *operation
 	hooks      testhooks.Hooks
 
-	hasCollections atomic.Bool // a node has reported a cluster version that allows collections
-
 	ctx        context.Context // cancelled by Close
 	cancel     context.CancelFunc
 	goroutines sync.WaitGroup

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"math"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
@@ -33,12 +31,12 @@ func TestRequests(t *testing.T) {
 	get, _, err := c.getOperation(t.Context(), key, GetOptions{Level: level, Repair: true, uncommitted: true})
 	require.NoError(t, err)
 	defer get.free()
-	eventual, err := c.newWrite(t.Context(), putName, key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond})
+	eventual, err := c.newWrite(putName, key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond})
 	require.NoError(t, err)
 	reserve, store := c.reserveOperation(eventual), c.storeOperation(eventual, []byte("ticket"))
 	defer reserve.free()
 	defer store.free()
-	linear, err := c.newWrite(t.Context(), putName, key, value, PutOptions{
+	linear, err := c.newWrite(putName, key, value, PutOptions{
 		Level: linearizableLevel, Context: causal, Expires: time.UnixMilli(5), OpID: id, Since: 9, Retried: true,
 	})
 	require.NoError(t, err)
@@ -63,30 +61,6 @@ func TestRequests(t *testing.T) {
 			OpId: id[:], Since: 9, Retried: retried, AcceptCollections: true,
 		}, put.newRequest(retried).GetPut())
 	}
-}
-
-// A node of release 0.2.0 would store a collection as a string, so the client must not send one.
-func TestCollectionsNeedClusterVersion(t *testing.T) {
-	synctest.Test(t, testCollectionsNeedClusterVersion)
-}
-
-func testCollectionsNeedClusterVersion(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.open(t, Options{})
-	key := []byte("k")
-	_, err := c.Put(t.Context(), key, nil, PutOptions{Type: distrib.TypeSet})
-	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
-	_, err = c.PutIfAbsent(t.Context(), key, nil, SwapOptions{Type: distrib.TypeSet})
-	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
-	_, err = c.DeleteIf(t.Context(), key, Expected{Value: key, Type: distrib.TypeSet}, SwapOptions{})
-	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
-	require.Empty(t, f.nodes[0].requests())
-
-	f.mu.Lock()
-	f.ring.ClusterVersion = version.V14
-	f.mu.Unlock()
-	_, err = c.Put(t.Context(), key, nil, PutOptions{Type: distrib.TypeSet})
-	require.NoError(t, err, "the client must not wait for its next refresh")
 }
 
 func TestLongestTTL(t *testing.T) {

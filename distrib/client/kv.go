@@ -58,8 +58,7 @@ type PutOptions struct {
 	// Since is the Error.Since of that earlier call. It is required if Retried is set, and is
 	// otherwise ignored.
 	Since distrib.Timestamp
-	// Type is the type of the value. For a collection, pass the result of collection.Encode. The
-	// write fails with ErrInvalid before cluster version 14.
+	// Type is the type of the value. For a collection, pass the result of collection.Encode.
 	Type distrib.Type
 }
 

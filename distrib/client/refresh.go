@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 )
 
 const (
@@ -90,9 +89,6 @@ func (n *node) fetchRing(ctx context.Context, known uint64) (*api.RingResponse, 
 	if own := n.client.ClusterID(); err == nil && (own == "" || own == m.GetClusterId()) {
 		n.identity.Store(&identity{m.GetClusterId(), m.GetNode()})
 		n.identityStale.Store(false)
-		if m.GetClusterVersion() >= version.V14 {
-			n.client.hasCollections.Store(true)
-		}
 	}
 	return m, err
 }

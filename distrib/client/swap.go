@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,7 +85,7 @@ func (c *Client) DeleteIf(ctx context.Context, key []byte, expected Expected, o 
 }
 
 func (c *Client) swap(ctx context.Context, name string, key []byte, expected Expected, v distrib.Value, o SwapOptions) (*Swap, error) {
-	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(v.Data), c.checkType(ctx, cmp.Or(o.Type, expected.Type)))
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(v.Data))
 	if err == nil {
 		err = checkExpiry(o.TTL, o.Expires)
 	}

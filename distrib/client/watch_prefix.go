@@ -19,7 +19,7 @@ const watchFetchKeys = 32
 //  1. A scan without values sends the tags of the copy. The node confirms the items that are still
 //     current, and names the other live keys. Deleted and expired keys do not appear.
 //  2. The client gets the named keys. If the node has confirmed nothing, one ordinary scan replaces
-//     the gets. This is always the case with a node of release 0.2.0.
+//     the gets.
 //
 // The nodes keep no state for this, so a read costs the same after a failover.
 type watchedPrefix struct {

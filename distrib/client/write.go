@@ -28,8 +28,8 @@ const (
 	deleteName = "delete"
 )
 
-func (c *Client) newWrite(ctx context.Context, name string, key, value []byte, o PutOptions) (*write, error) {
-	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(value), c.checkType(ctx, o.Type), o.Level.check(), checkExpiry(o.TTL, o.Expires))
+func (c *Client) newWrite(name string, key, value []byte, o PutOptions) (*write, error) {
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkExpiry(o.TTL, o.Expires))
 	switch linearizable := c.IsLinearizable(o.Level); {
 	case err != nil:
 	case linearizable && len(o.Ticket) > 0:
@@ -53,7 +53,7 @@ func (o *PutOptions) hasIdentity() bool { return len(o.Ticket) > 0 || o.OpID != 
 
 // runWrite performs a put or a delete.
 func (c *Client) runWrite(ctx context.Context, name string, key, value []byte, o PutOptions) (*Put, error) {
-	w, err := c.newWrite(ctx, name, key, value, o)
+	w, err := c.newWrite(name, key, value, o)
 	if err != nil {
 		return nil, err
 	}

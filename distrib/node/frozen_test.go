@@ -1,8 +1,10 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"hash/crc32"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/collection"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 	"github.com/cambiumdb/cambium/internal/tool/freeport"
 )
@@ -35,6 +38,10 @@ func TestFrozenCluster(t *testing.T) {
 		addrs, err := freeport.Find(c.host, 3)
 		require.NoError(t, err)
 		c.addrs = map[string]string{"n1": addrs[0], "n2": addrs[1], "n3": addrs[2]}
+		// n3 is like a node that release 0.3.0 has upgraded, and that has yet to build its index.
+		db, err := engine.Open(filepath.Join(dir, "n3", "data"), nil)
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(db.DropFamily(versionsFamily), db.Close()))
 		c.startAll()
 		c.awaitGossip()
 		require.Equal(t, want.ClusterID, c.nodes["n1"].ClusterID())
@@ -53,15 +60,6 @@ func TestFrozenCluster(t *testing.T) {
 		sum, err := kv.SplitCounter([]byte("counter")).Value(ctx)
 		require.NoError(t, err)
 		require.EqualValues(t, -42, sum)
-		if n := c.nodes["n1"]; n.view().Topology.ClusterVersion() < version.V14 {
-			do := redisSession(t, n.RESPAddr(), 0, "quorum")
-			require.Regexp(t, "^NEEDUPGRADE .*finalize-upgrade", do("flushdb"))
-			require.Regexp(t, "^NEEDUPGRADE .*finalize-upgrade", do("sadd", "new set", "member"))
-			do("multi")
-			require.Regexp(t, "^NEEDUPGRADE ", do("sadd", "new set", "member"))
-			require.Regexp(t, "^EXECABORT ", do("exec"))
-			require.Len(t, n.store.(*engineStore).current.Load().Families(), 1, "the previous release would not update the index")
-		}
 		c.eventually("etcd accepts an update", func() bool {
 			_, err := clusterServer{Node: c.nodes["n1"]}.CreateNamespace(ctx, &api.Namespace{Name: "new"})
 			return err == nil
@@ -91,6 +89,7 @@ func (c *testCluster) finalizeAndConvert() {
 		_, err := clusterServer{Node: c.nodes["n1"]}.FinalizeUpgrade(c.t.Context(), nil)
 		return err == nil
 	})
+	require.Equal(c.t, version.Supported().Max, c.nodes["n1"].view().Topology.ClusterVersion())
 	c.eventually("a listing of keys loads no value", func() bool {
 		before := valuesLoaded()
 		require.Equal(c.t, keys, listKeys())

@@ -6,7 +6,6 @@ import (
 	"net"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
@@ -62,8 +61,7 @@ func (n *Node) respOptions() resp.Options {
 		ScriptWorker: c.ScriptWorker, ScriptMemory: c.memoryPlan.script, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
 		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: n.createRedisNamespace,
 		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,
-		AllowsCollections: func() bool { return n.view().Topology.ClusterVersion() >= version.V14 },
-		Namespaces:        func() core.Namespaces { return n.view().Topology.Namespaces },
+		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
 		Now: func() (time.Time, error) {
 			now, err := n.server.Time.Now()
 			return now.Latest, err

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -40,11 +39,6 @@ func (s flushServer) AnnounceFlush(ctx context.Context, q *peer.AnnounceFlushReq
 
 // flushCluster implements resp.Cluster.
 type flushCluster struct{ *Node }
-
-func (n flushCluster) CanAnnounce() bool {
-	v := n.view()
-	return len(v.Members) == 1 || v.Topology.ClusterVersion() >= version.V14
-}
 
 func (n flushCluster) Nodes() (self uint64, others []uint64) {
 	self = n.server.Self().ID

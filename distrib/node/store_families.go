@@ -11,7 +11,7 @@ import (
 
 // The store keeps the keys from firstVersionKey on in their own column family, so that compactions
 // of values neither rewrite the versions nor displace them from the cache. The first write creates
-// that family. A directory therefore keeps the layout of release 0.2.0 until finalize-upgrade.
+// that family.
 const versionsFamily = "versions"
 
 var firstVersionKey = []byte{byte(core.SpaceVersion)}

@@ -91,7 +91,7 @@ func TestVersions(t *testing.T) {
 	require.ErrorIs(t, err, version.ErrIncompatible)
 }
 
-// TestOlderDirectoryIsRefused starts a node on directories from before version.First. Some of them
+// TestOlderDirectoryIsRefused starts a node on directories from before its window. Some of them
 // name no version at all.
 func TestOlderDirectoryIsRefused(t *testing.T) {
 	t.Parallel()
@@ -99,21 +99,25 @@ func TestOlderDirectoryIsRefused(t *testing.T) {
 		body := fmt.Sprintf(`{"Topology":%s}`, topology)
 		return fmt.Sprintf("%08x\n%s", crc32.Checksum([]byte(body), crc32.MakeTable(crc32.Castagnoli)), body)
 	}
-	for name, files := range map[string]map[string]string{
-		"numbered":          {"VERSION": "11\n", "topology": cache(`{"Version":11}`)},
-		"no version file":   {"topology": cache(`{"Version":11}`)},
-		"no cache":          {"VERSION": "11\n"},
-		"no version at all": {"topology": cache(`{"Epoch":3}`)},
+	const restore, upgrade = "has version 11, .*restore", "has version 13, .*supports 13-14, and run kvctl cluster finalize-upgrade"
+	for name, test := range map[string]struct {
+		files map[string]string
+		want  string
+	}{
+		"not finalized":     {map[string]string{"VERSION": "13\n", "topology": cache(`{"Version":13}`)}, upgrade},
+		"numbered":          {map[string]string{"VERSION": "11\n", "topology": cache(`{"Version":11}`)}, restore},
+		"no version file":   {map[string]string{"topology": cache(`{"Version":11}`)}, restore},
+		"no cache":          {map[string]string{"VERSION": "11\n"}, restore},
+		"no version at all": {map[string]string{"topology": cache(`{"Epoch":3}`)}, restore},
 	} {
 		dir := t.TempDir()
-		for file, content := range files {
+		for file, content := range test.files {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, file), []byte(content), 0o600))
 		}
 		before := listing(t, dir)
 		_, err := (&testCluster{t: t}).tryStart(Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", BootstrapExpect: 1})
 		require.ErrorIs(t, err, version.ErrIncompatible, name)
-		require.ErrorContains(t, err, "has version 11", name)
-		require.ErrorContains(t, err, "restore", name)
+		require.Regexp(t, test.want, err.Error(), name)
 		require.Equal(t, before, listing(t, dir), name)
 	}
 }

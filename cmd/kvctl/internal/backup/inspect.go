@@ -108,9 +108,6 @@ func (r *restoration) inspectShard(ctx context.Context, i int, meter *progressMe
 		if !ok {
 			return nil
 		}
-		if !r.acceptsCollections && slices.ContainsFunc(e.Siblings, func(s *api.BackupSibling) bool { return s.Type != api.ValueType_STRING }) {
-			return fmt.Errorf("the key %.80q holds a collection: first upgrade all nodes, and run kvctl cluster finalize-upgrade", key)
-		}
 		r.keys[i]++
 		size.add(key, e.Siblings)
 		if name, ok := r.selector.cutsSplitKey(key, e.Siblings); ok {

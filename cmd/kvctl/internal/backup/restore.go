@@ -27,8 +27,7 @@ type restoration struct {
 	bytes    [shardCount]int64   // their sizeEstimate
 	inFlight *semaphore.Weighted // up to maxImportingBytes
 
-	acceptsCollections bool // as in api.BeginRestoreResponse
-	splitWarning       sync.Once
+	splitWarning sync.Once
 }
 
 // Restored is the result of Restore.
@@ -63,7 +62,6 @@ func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) 
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
-	r.acceptsCollections = state.AcceptsCollections
 	result := Restored{Info: m.Info}
 	if result.Lost, err = r.inspect(ctx, state); err != nil {
 		effect := "the cluster is unchanged"

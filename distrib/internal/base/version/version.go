@@ -26,12 +26,11 @@ import (
 const (
 	// Unnumbered is the version of stored data that names none.
 	Unnumbered = 11
-	// First is the first version that a release may have to support.
+	// First is the version of the first release. No release can upgrade earlier data.
 	First = 13
-	// V14 is the version of release 0.3.0.
-	V14 = 14
-	// newest is the highest version that this source implements.
-	newest = V14
+	// newest is the highest version that this source implements. It has the same formats as
+	// version 14, that of release 0.3.0.
+	newest = 15
 )
 
 // ahead makes a build advertise a later version than newest, so that tests can upgrade a cluster.
@@ -46,7 +45,7 @@ type Window struct{ Min, Max uint32 }
 func Supported() Window {
 	n, _ := strconv.ParseUint(ahead, 10, 8) // 0 unless the linker has set it
 	last := newest + uint32(n)
-	return Window{max(First, last-1), last}
+	return Window{last - 1, last}
 }
 
 // String returns a text such as "11" or "11-12".

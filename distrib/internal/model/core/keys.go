@@ -24,7 +24,7 @@ const (
 	SpaceDigest   Space = 0x50 // digests of token ranges of SpaceData, for repair
 	SpaceDeadline Space = 0x60 // an index of the values that expire and of the dead keys
 	SpaceMetaCopy Space = 0xf0 // a copy of SpaceMeta, in case of corruption
-	SpaceVersion  Space = 0xf8 // the heads of SpaceData without their values; needs cluster version 14
+	SpaceVersion  Space = 0xf8 // the heads of SpaceData without their values
 )
 
 // DirtyKey is the Store key of the ranges that need repair. SpaceMetaCopy omits it.

@@ -75,7 +75,7 @@ type Topology struct {
 	// NamespaceDrops counts the namespaces that have been dropped.
 	NamespaceDrops uint64 `json:",omitempty"`
 	// ConfirmedDrops counts the drops that all nodes have confirmed. UnconfirmedNames has the names
-	// of the later drops in order, but may lack the oldest ones. Both need cluster version 14.
+	// of the later drops in order, but may lack the oldest ones.
 	ConfirmedDrops   uint64   `json:",omitempty"`
 	UnconfirmedNames []string `json:",omitempty"`
 	// Revoked lists the certificates that nodes refuse. Entries are never removed.

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
@@ -238,9 +237,7 @@ func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
 	next := *t
 	next.Epoch++
 	next.NamespaceDrops++
-	if t.ClusterVersion() >= version.V14 {
-		next.UnconfirmedNames = lastNames(slices.Concat(t.UnconfirmedNames, []string{name}), maxNamespaces)
-	}
+	next.UnconfirmedNames = lastNames(slices.Concat(t.UnconfirmedNames, []string{name}), maxNamespaces)
 	switch i, ok := t.Namespaces.search(name); {
 	case ok:
 		next.Namespaces = slices.Delete(slices.Clone(t.Namespaces), i, i+1)
@@ -255,9 +252,9 @@ func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
 }
 
 // WithConfirmedDrops returns a copy of t in which all nodes have confirmed the given number of
-// drops. It returns nil if t records that already, or if its cluster version is below 14.
+// drops. It returns nil if t records that already.
 func (t *Topology) WithConfirmedDrops(drops uint64) *Topology {
-	if drops <= t.ConfirmedDrops || t.ClusterVersion() < version.V14 {
+	if drops <= t.ConfirmedDrops {
 		return nil
 	}
 	next := *t

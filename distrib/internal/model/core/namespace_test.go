@@ -88,7 +88,7 @@ func TestDropNamespaceOfRestore(t *testing.T) {
 }
 
 func TestUnconfirmedReuse(t *testing.T) {
-	topology := &Topology{Version: 13}
+	topology := &Topology{}
 	drop := func(name string) {
 		create(t, topology, name)
 		var err error
@@ -106,11 +106,9 @@ func TestUnconfirmedReuse(t *testing.T) {
 	create(t, topology, "existing")
 	require.Empty(t, inDoubt())
 	drop("a")
-	require.Empty(t, topology.UnconfirmedNames, "version 13 stores no new field")
-	require.Nil(t, topology.WithConfirmedDrops(1))
+	topology.UnconfirmedNames = nil // as after a drop at cluster version 13
 	require.Equal(t, "abc", inDoubt())
 
-	topology.Version = 14
 	drop("b")
 	drop("c")
 	for confirmed, want := range []string{"abc", "bc", "c"} {

@@ -43,7 +43,7 @@ type KeysRequest struct {
 	// MaxRecordBytes, if not 0, ends a page of ListRecords or ListCopy at a larger record.
 	MaxRecordBytes int
 	// Keys applies only to ListRecords. If it is not empty, the node looks up these keys, in this
-	// order, instead of scanning the range. It needs cluster version 14.
+	// order, instead of scanning the range.
 	Keys [][]byte
 	// KnownHash applies only to ListVersions. If it is set and equals the Page.VersionsHash of the
 	// reply, the node sets only Page.Known.
@@ -65,14 +65,12 @@ const (
 	ListMarked
 	// ListUnlearned lists the keys whose register has accepted a version that their record lacks.
 	ListUnlearned
-	// ListBallots is like ListRegisters, but the states have empty values. It needs cluster
-	// version 14.
+	// ListBallots is like ListRegisters, but the states have empty values.
 	ListBallots
-	// ListVersions is like ListRecords, but omits the bytes of the values. It needs cluster version
-	// 14.
+	// ListVersions is like ListRecords, but omits the bytes of the values.
 	ListVersions
 	// ListCopy is like ListRecords, but an entry also has the Head.Register of its key. A value
-	// that a record shares with its register is thus sent once. It needs cluster version 14.
+	// that a record shares with its register is thus sent once.
 	ListCopy
 )
 

@@ -36,7 +36,7 @@ const (
 	flagOp
 	flagExternal // the value is in a separate Store entry
 	flagDropped
-	flagCollection // a type follows; needs cluster version 14
+	flagCollection // a type follows
 	flagsKnown     = flagDeleted | flagExpires | flagOp | flagExternal | flagDropped | flagCollection
 )
 

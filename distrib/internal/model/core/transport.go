@@ -166,7 +166,7 @@ type RangeHashesRequest struct {
 	// Only nodes of 0.2.0 set it, for backups.
 	Settled bool
 	// Delegate, if not 0, is the owner that will repair the range in the caller's place. That node
-	// durably marks the range dirty, and no node returns hashes. It needs cluster version 14.
+	// durably marks the range dirty, and no node returns hashes.
 	Delegate uint64
 }
 

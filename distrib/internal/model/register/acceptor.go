@@ -77,8 +77,7 @@ type Request struct {
 	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
 	// a Prepare.
 	Digest bool
-	// OmitData allows the acceptor to omit the value bytes in Reply.Data. Sending it needs cluster
-	// version 14.
+	// OmitData allows the acceptor to omit the value bytes in Reply.Data.
 	OmitData bool
 	// Replaces means that the round of a Prepare or Query has a write that may replace all
 	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.

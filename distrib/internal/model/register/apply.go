@@ -84,7 +84,7 @@ type Operation struct {
 	// rules out the verdict Withheld.
 	AllowLargeRecord bool
 	// Continuation means that the operation belongs to a command that has been admitted, so the
-	// receiving node must not shed it. Sending it needs cluster version 14.
+	// receiving node must not shed it.
 	Continuation bool
 
 	// Earliest and Latest bound the time at which the operation reached the proposer's node, in

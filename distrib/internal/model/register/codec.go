@@ -24,7 +24,7 @@ import (
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
 // holds a value, and Omitted is not set. data is a byte string that is empty, or holds an encoded
 // record in a reply and an encoded value in a decision. An operation has types only if one of them
-// is a collection, which needs cluster version 14.
+// is a collection.
 const wireVersion = 4
 
 // headerBytes is the buffer space to reserve for the fields of a message or state other than the

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -22,7 +21,7 @@ import (
 //
 //  1. A node confirms a drop once it uses a topology with that drop, and would restart from one.
 //  2. When all nodes have confirmed, ConfirmDrops records that in the topology. A later failure of
-//     a node then does not block the name. Cluster version 13 cannot store this record.
+//     a node then does not block the name.
 //  3. UpdateTopology asks all nodes before it adds a namespace whose name is still in doubt.
 
 // PropagationTimeout is the time that a node has to confirm a new topology.
@@ -62,7 +61,7 @@ func (s *Server) ConfirmDrops(ctx context.Context) (unconfirmed []string) {
 func (s *Server) confirmMissedDrops(ctx context.Context) {
 	v, self := s.View(), s.Self().ID
 	t := v.Topology
-	if t.ConfirmedDrops == t.NamespaceDrops || t.ClusterVersion() < version.V14 || t.Members[0].ID != self {
+	if t.ConfirmedDrops == t.NamespaceDrops || t.Members[0].ID != self {
 		return
 	}
 	if !slices.ContainsFunc(v.Others(self), func(m core.Member) bool { return s.Gossip.Liveness(m.ID) == core.Down }) {

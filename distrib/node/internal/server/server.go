@@ -298,7 +298,7 @@ func (s *Server) connectComponents() (err error) {
 	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.checkStore(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
-		Slow: func() bool { return s.StoreSpeed().Slow }, ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
+		Slow: func() bool { return s.StoreSpeed().Slow },
 	})
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
@@ -308,7 +308,7 @@ func (s *Server) connectComponents() (err error) {
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
-		AsyncLocalCalls: s.opts.AsyncLocalCalls, ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
+		AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
 	s.Service = service.New(service.Options{
 		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
@@ -319,7 +319,6 @@ func (s *Server) connectComponents() (err error) {
 		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
-		ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
 	})
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -218,9 +217,7 @@ func (kp *keyProposer) send(list []register.Send) {
 	var last []byte
 	for i, s := range list {
 		if i == 0 || s.Request != list[i-1].Request {
-			request := *s.Request
-			request.OmitData = request.OmitData && c.opts.ClusterVersion() >= version.V14
-			last = register.AppendRequest(nil, &request)
+			last = register.AppendRequest(nil, s.Request)
 		}
 		c.Work.Add(1)
 		body := last

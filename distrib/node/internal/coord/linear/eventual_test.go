@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -59,19 +58,16 @@ func TestGetWritesNothing(t *testing.T) {
 	}
 }
 
-// A peer sends the bytes of an eventual write only if the proposer's node lacks them, or if the
-// cluster may have nodes of version 13.
+// A peer sends the bytes of an eventual write only if the proposer's node lacks them.
 func TestEventualValueIsSentOnlyIfNeeded(t *testing.T) {
 	value := strings.Repeat("v", 10_000)
 	for _, row := range []struct {
-		version     uint32
 		firstHolder int
 		sent        bool
-	}{{version.V14, 0, false}, {version.V14, 1, true}, {version.V14 - 1, 0, true}} {
+	}{{0, false}, {1, true}} {
 		for _, op := range []register.Operation{{}, casOp(value, "new")} {
 			s := newCluster(t, 1, 3)
 			owners := s.owners("k")
-			owners[0].c.opts.ClusterVersion = func() uint32 { return row.version }
 			storeEventual(t, value, core.SyncNow, owners[row.firstHolder:]...)
 			r := owners[0].operate("k", op)
 			require.NoError(t, r.err)

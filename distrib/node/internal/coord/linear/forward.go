@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
@@ -74,7 +73,6 @@ func (o *linearizableOp) forward(to uint64) {
 	o.inDoubt++
 	c.Work.Add(1)
 	o.mu.Unlock()
-	op.Continuation = op.Continuation && c.opts.ClusterVersion() >= version.V14
 	deadline := earliest(o.deadline, c.Clock.Now().Add(c.BackgroundTimeout))
 	c.opts.Registers.StartOperate(deadline, to, o.key, register.AppendOperation(nil, &op), func(result []byte, err error) {
 		defer c.Work.Done()

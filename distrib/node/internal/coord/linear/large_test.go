@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -106,20 +105,17 @@ func testForwarderAdmits(t *testing.T, sizeKnown bool) {
 	}
 }
 
-// TestContinuationNeedsVersion14 forwards the register read of a quorum get to full owners.
-func TestContinuationNeedsVersion14(t *testing.T) {
-	for v, want := range map[uint32]error{version.V14 - 1: core.ErrOverloaded, version.V14: nil} {
-		s := newCluster(t, 1, 4)
-		owners := s.owners("k")
-		for _, n := range owners {
-			_, err := n.c.Admit([]byte("busy"), int(n.c.MaxBytes), false)
-			require.NoError(t, err)
-		}
-		other := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })]
-		other.c.opts.ClusterVersion = func() uint32 { return v }
-		result := make(chan error, 1)
-		other.c.StartAdmitted(admission.WithContinuation(t.Context()), []byte("k"), register.Operation{}, func(_ *Result, err error) { result <- err })
-		s.await(func() bool { return len(result) > 0 })
-		require.ErrorIs(t, <-result, want)
+// TestContinuationIsNotShed forwards the register read of a quorum get to full owners.
+func TestContinuationIsNotShed(t *testing.T) {
+	s := newCluster(t, 1, 4)
+	owners := s.owners("k")
+	for _, n := range owners {
+		_, err := n.c.Admit([]byte("busy"), int(n.c.MaxBytes), false)
+		require.NoError(t, err)
 	}
+	other := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })]
+	result := make(chan error, 1)
+	other.c.StartAdmitted(admission.WithContinuation(t.Context()), []byte("k"), register.Operation{}, func(_ *Result, err error) { result <- err })
+	s.await(func() bool { return len(result) > 0 })
+	require.NoError(t, <-result)
 }

@@ -57,7 +57,6 @@ import (
 	"cmp"
 	"sync"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -86,8 +85,6 @@ type Options struct {
 	StoredBytes func(key []byte) int
 	// Slow, if not nil, reports whether this node's store is much slower than those of the others.
 	Slow func() bool
-	// ClusterVersion returns the version that all peers support. The default is the latest one.
-	ClusterVersion func() uint32
 }
 
 // Coordinator executes linearizable operations on behalf of one node.
@@ -111,9 +108,6 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	}
 	if opts.HLC == nil {
 		opts.HLC = hlc.New(opts.Time.Wall)
-	}
-	if opts.ClusterVersion == nil {
-		opts.ClusterVersion = func() uint32 { return version.Supported().Max }
 	}
 	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 32<<20)
 	return &Coordinator{Runtime: rt, opts: opts, allowance: admission.NewAllowance(), proposers: newProposerTable(rt.Self, opts.Incarnation)}

@@ -34,8 +34,7 @@ import (
 //  4. It reads the registers with unlearned writes, as any scan does.
 //
 // The nodes keep no record of changes or of backups. The result depends only on the current
-// versions, and not on when or how they reached a replica. Before cluster version 14, step 1 also
-// returns the values, and steps 2 and 3 are skipped.
+// versions, and not on when or how they reached a replica.
 
 // ExportOptions selects the keys of an Export.
 type ExportOptions struct {
@@ -155,11 +154,7 @@ func (x *exporter) fetch(ctx context.Context, owners []uint64, q *core.KeysReque
 	if err != nil {
 		return nil, err
 	}
-	pages = append(pages, limit)
-	if q.Content == core.ListRecords {
-		return pages, nil
-	}
-	page, err := x.loadValues(ctx, nodes, pages, q)
+	page, err := x.loadValues(ctx, nodes, append(pages, limit), q)
 	return []core.Page{page}, err
 }
 
@@ -180,7 +175,7 @@ func (x *exporter) askAll(ctx context.Context, owners []uint64, q *core.KeysRequ
 	first := max(0, slices.Index(owners, x.Self))
 	ask(first, q)
 	rest := *q
-	if errs[first] == nil && q.Content == core.ListVersions {
+	if errs[first] == nil {
 		rest.KnownHash = replies[first].VersionsHash()
 	}
 	var all sched.WaitGroup

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
@@ -45,10 +44,9 @@ func (c *cluster) storeOn(key string, v distrib.Value, nodes ...uint64) {
 
 // exportPages returns the pages of an export of the ring that have keys. The caller has the records
 // in base.
-func (c *cluster) exportPages(clusterVersion uint32, base []ExportEntry) (pages [][]ExportEntry) {
+func (c *cluster) exportPages(base []ExportEntry) (pages [][]ExportEntry) {
 	co := c.coordinator(1)
 	defer c.wait()
-	co.opts.ClusterVersion = func() uint32 { return clusterVersion }
 	o := ExportOptions{Last: math.MaxUint64, Now: 1}
 	for _, e := range base {
 		o.Known = append(o.Known, e.Fingerprint)
@@ -112,15 +110,13 @@ func TestExportCollidingKeys(t *testing.T) {
 		for i, key := range keys {
 			c.storeOn(key, distrib.Value{Data: make([]byte, maxScanReplyBytes)}, []uint64{1, 1, 2, 3, 3, 1}[i])
 		}
-		for _, clusterVersion := range []uint32{version.First, version.V14} {
-			var got []string
-			for _, page := range c.exportPages(clusterVersion, nil) {
-				require.Len(t, page, 1)
-				require.Len(t, page[0].Record[0].Value.Data, maxScanReplyBytes)
-				got = append(got, string(page[0].Key))
-			}
-			require.Equal(t, keys, got)
+		var got []string
+		for _, page := range c.exportPages(nil) {
+			require.Len(t, page, 1)
+			require.Len(t, page[0].Record[0].Value.Data, maxScanReplyBytes)
+			got = append(got, string(page[0].Key))
 		}
+		require.Equal(t, keys, got)
 	})
 }
 
@@ -145,7 +141,7 @@ func TestExportLoadsEachChangedValueOnce(t *testing.T) {
 				return n
 			}
 			before := loaded()
-			entries := slices.Concat(c.exportPages(version.V14, base)...)
+			entries := slices.Concat(c.exportPages(base)...)
 			require.Len(t, entries, keys)
 			require.Len(t, exportedValues(entries), wantLoads)
 			require.EqualValues(t, wantLoads, loaded()-before)
@@ -171,7 +167,7 @@ func TestExportSpreadsLoads(t *testing.T) {
 		for i := range keys {
 			c.storeOn(fmt.Sprint(i), distrib.Value{Data: make([]byte, maxScanReplyBytes)}, 1, 2, 3)
 		}
-		require.Len(t, c.exportPages(version.V14, nil), keys)
+		require.Len(t, c.exportPages(nil), keys)
 		for id, node := range c.nodes {
 			require.LessOrEqual(t, node.Data.ValuesLoaded(), int64(keys/2), "node %d", id)
 		}
@@ -200,7 +196,6 @@ func TestExportSendsOnlyListsThatDiffer(t *testing.T) {
 		time.Sleep(time.Second) // the owners learn the decision
 		c.addSibling("k", "w", 3)
 		co := c.coordinator(1)
-		co.opts.ClusterVersion = func() uint32 { return version.V14 }
 		counter := &listCounter{AsyncTransport: co.Transport}
 		co.Transport = counter
 		page, err := co.Export(t.Context(), Cursor{}, ExportOptions{Last: math.MaxUint64})
@@ -230,25 +225,23 @@ func TestVersionsHashCoversUnlearnedWrites(t *testing.T) {
 
 // These changes are on one replica and have old timestamps, or are in no record at all.
 func TestExportFindsHiddenChanges(t *testing.T) {
-	for _, clusterVersion := range []uint32{version.First, version.V14} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newClusterOf(t, 1, 3)
-			for _, key := range []string{"same", "siblings", "register"} {
-				c.storeOn(key, distrib.Value{Data: []byte("old"), Time: 9}, 1, 2, 3)
-			}
-			base := slices.Concat(c.exportPages(clusterVersion, nil)...)
-			c.losesCommits = true
-			for _, key := range []string{"register", "new register"} {
-				require.NoError(t, errOf(c.server(1).opts.Linear.Operate(t.Context(), []byte(key), registerPut("unlearned"))))
-			}
-			c.wait()
-			c.addSibling("siblings", "a", 2)
-			c.addSibling("siblings", "b", 3)
-			c.addSibling("late", "c", 3)
-			want := map[string][]string{"siblings": {"a", "b", "old"}, "late": {"c"}, "register": {"unlearned"}, "new register": {"unlearned"}}
-			require.Equal(t, want, exportedValues(c.exportPages(clusterVersion, base)...))
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		for _, key := range []string{"same", "siblings", "register"} {
+			c.storeOn(key, distrib.Value{Data: []byte("old"), Time: 9}, 1, 2, 3)
+		}
+		base := slices.Concat(c.exportPages(nil)...)
+		c.losesCommits = true
+		for _, key := range []string{"register", "new register"} {
+			require.NoError(t, errOf(c.server(1).opts.Linear.Operate(t.Context(), []byte(key), registerPut("unlearned"))))
+		}
+		c.wait()
+		c.addSibling("siblings", "a", 2)
+		c.addSibling("siblings", "b", 3)
+		c.addSibling("late", "c", 3)
+		want := map[string][]string{"siblings": {"a", "b", "old"}, "late": {"c"}, "register": {"unlearned"}, "new register": {"unlearned"}}
+		require.Equal(t, want, exportedValues(c.exportPages(base)...))
+	})
 }
 
 // lostValues is a transport whose nodes list their versions. Node 1 then fails to return the
@@ -269,7 +262,6 @@ func TestExportNeverReturnsVersionWithoutValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		co := c.coordinator(1)
-		co.opts.ClusterVersion = func() uint32 { return version.V14 }
 		co.Transport = lostValues{co.Transport}
 		key := c.ownedBy(1, 2, 3)
 		from := Cursor{Token: ring.TokenOf(key)}

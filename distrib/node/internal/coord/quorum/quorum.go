@@ -41,8 +41,6 @@ type Options struct {
 	// AsyncLocalCalls runs every request to the local replica through Runtime.Go. By default the
 	// goroutine that starts an operation makes these calls itself while the local replica is fast.
 	AsyncLocalCalls bool
-	// ClusterVersion, if not nil, returns the version that all peers support.
-	ClusterVersion func() uint32
 
 	// MaxBackgroundWrites and MaxBackgroundBytes limit the puts that keep replicating after their
 	// callers have been answered, by number and by the size of their keys and values. Excess puts

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -236,7 +235,7 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 		First: at.Token.Hi, After: at.After, Range: o.Range, Content: core.ListRecords, Source: core.FromReadable, Filter: o.Filter,
 		Limit: s.pageKeys, Bytes: s.pageBytes, MaxRecordBytes: s.recordBytes,
 	}
-	if clusterVersion := s.Coordinator.opts.ClusterVersion; o.OmitValues && clusterVersion != nil && clusterVersion() >= version.V14 {
+	if o.OmitValues {
 		q.Content = core.ListVersions
 	}
 	if o.Reserve != nil {

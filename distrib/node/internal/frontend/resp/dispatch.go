@@ -155,9 +155,6 @@ func (c *conn) dispatchOperation(args [][]byte) request {
 	switch {
 	case err != nil:
 		return request{reply: c.reject(err)}
-	case op.call != nil && op.call.WritesCollection() && !c.server.opts.AllowsCollections():
-		// The service would refuse it only together with the commands that share its write.
-		return request{reply: c.rejectRest(errCollectionsNeedUpgrade)}
 	case c.transaction != nil:
 		return request{reply: c.enqueue(op)}
 	}

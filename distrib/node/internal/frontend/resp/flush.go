@@ -40,9 +40,6 @@ import (
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
 	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
 
-const errFlushNeedsUpgrade command.Error = upgradeCode + "a flush needs cluster version 14, and nothing was deleted; " +
-	"upgrade all nodes, and run kvctl cluster finalize-upgrade"
-
 const (
 	errFlushMissedWrongClock command.Error = unknownCode + "the flush may have missed values that were written with a wrong clock; repeat it"
 	errFlushMissedUpdate     command.Error = unknownCode + "a node has restarted or was unreachable during the flush, " +
@@ -110,9 +107,6 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	latest, firstWrong, err := f.surveyTimestamps()
 	if err != nil || len(f.namespaces) == 0 {
 		return err
-	}
-	if !c.server.opts.Cluster.CanAnnounce() {
-		return errFlushNeedsUpgrade
 	}
 	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
 		return err

@@ -39,8 +39,6 @@ type Answer struct {
 
 // Cluster is a node's connection to the other nodes.
 type Cluster interface {
-	// CanAnnounce reports whether the cluster version allows announcements to all nodes.
-	CanAnnounce() bool
 	// Nodes returns the IDs of this node and of all others.
 	Nodes() (self uint64, others []uint64)
 	// Send calls Announcer.Receive on another node. After an error, the answer is the zero value.

@@ -23,7 +23,6 @@ type singleNode struct {
 	observed distrib.Timestamp
 }
 
-func (*singleNode) CanAnnounce() bool          { return true }
 func (*singleNode) Nodes() (uint64, []uint64)  { return 1, nil }
 func (*singleNode) Time() *clockoffset.Monitor { return clockoffset.Trusting(time.Now) }
 func (n *singleNode) Tick() distrib.Timestamp {

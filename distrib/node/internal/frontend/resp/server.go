@@ -52,8 +52,6 @@ type Options struct {
 	Now func() (time.Time, error)
 	// Namespaces, if not nil, returns the current namespaces.
 	Namespaces func() core.Namespaces
-	// AllowsCollections, if not nil, reports whether the cluster version allows collections.
-	AllowsCollections func() bool
 	// CreateNamespace creates the namespace of a database or of the scripts, which a client has
 	// used. It records the client in the audit log.
 	CreateNamespace func(ctx context.Context, ns *api.Namespace, caller *certs.Identity, from net.Addr) error
@@ -112,9 +110,6 @@ func New(opts Options) *Server {
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }
-	}
-	if opts.AllowsCollections == nil {
-		opts.AllowsCollections = func() bool { return true }
 	}
 	if opts.AdmitCommand == nil {
 		opts.AdmitCommand = func(context.Context) (func(), error) { return func() {}, nil }

@@ -216,12 +216,6 @@ func isTransient(f *api.Failure) bool {
 // whereas some retry TRYAGAIN.
 const unknownCode = "UNKNOWN "
 
-// upgradeCode starts the error of a write that needs a later cluster version. phpredis throws no
-// exception for the code ERR, so an application would not notice the refusal.
-const upgradeCode = "NEEDUPGRADE "
-
-var errCollectionsNeedUpgrade = command.Error(upgradeCode + core.ErrCollectionsNeedUpgrade.Error())
-
 // errTicketExpired means that a write was not applied, and needs a new ticket.
 const errTicketExpired = command.Error("TRYAGAIN tombstone reaping or a change of replicas began during the write; nothing was written")
 
@@ -261,8 +255,6 @@ func errorOf(f *api.Failure, ambiguous bool) error {
 		return tooLargeError{command.Error("ERR " + f.Message)}
 	case isTransient(f) || f.Reason == api.ReasonAborted || f.Reason == api.ReasonClockSkew || f.Reason == api.ReasonCanceled:
 		return command.Error("TRYAGAIN " + f.Message)
-	case strings.HasSuffix(f.Message, core.ErrCollectionsNeedUpgrade.Error()):
-		return errCollectionsNeedUpgrade
 	}
 	return command.Error("ERR " + f.Message)
 }

@@ -106,7 +106,7 @@ func requestChecksum(op register.Operation, ttlMs uint64, digest []byte) uint32 
 	if len(digest) > 0 {
 		return checksumOf(fields, digest)
 	}
-	if op.HasCollection() { // a retry of any other write may reach a node of release 0.2.0
+	if op.HasCollection() { // registers store these checksums, so those of strings must not change
 		fields = append(fields, "types"...)
 		fields = append(fields, byte(op.ExpectType), byte(op.Value.Type))
 	}

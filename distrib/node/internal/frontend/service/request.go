@@ -99,7 +99,7 @@ type writeRequest interface {
 // valueOf.
 func (s *Server) reservedValue(q *api.ReserveRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
 	v = distrib.Value{Deleted: q.GetDelete(), Time: at}
-	v.Type, err = s.typeOf(q.GetType())
+	v.Type, err = typeOf(q.GetType())
 	switch n := len(q.GetValueSha256()); {
 	case err != nil:
 		return v, err
@@ -153,7 +153,7 @@ func (s *Server) swapOperation(q *api.CompareAndSwapRequest, key []byte, now tim
 	if op.If != register.IfValue && q.GetExpectType() != api.ValueType_STRING {
 		return op, invalid("expect_type is %s, but it applies only to expect_value", q.GetExpectType())
 	}
-	op.ExpectType, err = s.typeOf(q.GetExpectType())
+	op.ExpectType, err = typeOf(q.GetExpectType())
 	return op, err
 }
 
@@ -179,7 +179,7 @@ type valueRequest interface {
 // value's timestamp.
 func (s *Server) valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
 	v = distrib.Value{Data: q.GetValue(), Time: at}
-	if v.Type, err = s.typeOf(q.GetType()); err != nil {
+	if v.Type, err = typeOf(q.GetType()); err != nil {
 		return v, err
 	}
 	if err := core.CheckData(v.Type, v.Data); err != nil {

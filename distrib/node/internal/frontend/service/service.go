@@ -37,7 +37,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/buffers"
 	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/base/workers"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
@@ -63,8 +62,6 @@ type Options struct {
 	Sync core.Sync
 	// Namespaces returns the current namespaces. If it is nil, there are none.
 	Namespaces func() core.Namespaces
-	// ClusterVersion returns the version of the stored formats. The default is the latest one.
-	ClusterVersion func() uint32
 	// Secret returns the key that authenticates tickets. It must be the same on all nodes. The
 	// default is an empty key.
 	Secret func() []byte
@@ -170,10 +167,6 @@ func New(opts Options) *Server {
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }
-	}
-	if opts.ClusterVersion == nil {
-		latest := version.Supported().Max
-		opts.ClusterVersion = func() uint32 { return latest }
 	}
 	if opts.Secret == nil {
 		opts.Secret = func() []byte { return nil }

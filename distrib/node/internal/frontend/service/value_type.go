@@ -7,8 +7,8 @@ import (
 )
 
 // typeOf validates a type in a write request.
-func (s *Server) typeOf(number api.ValueType) (distrib.Type, error) {
-	t, err := core.ParseType(int32(number), s.opts.ClusterVersion())
+func typeOf(number api.ValueType) (distrib.Type, error) {
+	t, err := core.ParseType(int32(number))
 	if err != nil {
 		return t, invalid("%s", err)
 	}

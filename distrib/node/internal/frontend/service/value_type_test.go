@@ -9,7 +9,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 )
 
 // oneMember is valid as a string, a set and a list.
@@ -37,16 +36,6 @@ func TestTypedWritesAreValidated(t *testing.T) {
 			"only to expect_value": swap(&api.CompareAndSwapRequest{Key: key, ExpectType: api.ValueType_SET, Expect: byContext}),
 		} {
 			requireRefused(t, do(q), text)
-		}
-		c.server.opts.ClusterVersion = func() uint32 { return version.First }
-		expect := &api.CompareAndSwapRequest_ExpectValue{ExpectValue: oneMember}
-		for _, q := range []*api.SessionRequest{
-			reservation,
-			put(&api.PutRequest{Key: key, Value: oneMember, Type: api.ValueType_SET}),
-			swap(&api.CompareAndSwapRequest{Key: key, Value: oneMember, Type: api.ValueType_SET, Expect: expect}),
-			swap(&api.CompareAndSwapRequest{Key: key, ExpectType: api.ValueType_SET, Expect: expect}),
-		} {
-			requireRefused(t, do(q), "finalize-upgrade")
 		}
 	})
 }

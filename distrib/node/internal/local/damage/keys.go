@@ -13,7 +13,7 @@ import (
 )
 
 // Span is a range of keys in the order of the store. Unlike a ring.Span, it can begin and end
-// within a partition. It is stored as JSON, which release 0.2.0 reads as the enclosing ring.Span.
+// within a partition. It is stored as JSON.
 type Span struct {
 	First, Last uint64 // inclusive bounds on tokens
 	After       []byte `json:",omitempty"` // if set, the span starts after this key of the token First

@@ -37,7 +37,6 @@ type TailReporter interface {
 var droppedTailKey = metaKey("dropped-tail")
 
 // MarkDroppedTail durably records that the replica in s needs a rebuild from all other owners.
-// Release 0.2.0 ignores the reason, but carries out the rebuild.
 func MarkDroppedTail(s core.Store) error {
 	stored, err := Inspect(s)
 	if err != nil || stored.Identity == nil { // Decide treats such a store as empty

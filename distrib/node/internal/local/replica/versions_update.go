@@ -90,9 +90,9 @@ func (r *Replica) deleteVersions(first, last uint64) error {
 	return r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
 }
 
-// IndexVersions completes the index of versions, except for the tokens in lost. It needs cluster
-// version 14, because earlier releases do not update the index. LoadVersions must have succeeded.
-// If a key cannot be decoded, IndexVersions skips its token, and returns that error at the end.
+// IndexVersions completes the index of versions, except for the tokens in lost. LoadVersions must
+// have succeeded. If a key cannot be decoded, IndexVersions skips its token, and returns that error
+// at the end.
 //
 // After each page, it calls pace with the share of the ring that the page has finished, and with
 // the bytes read. pace may block, and its error ends the call.

@@ -60,7 +60,11 @@ func CheckDirectory(dir, cachePath string) (*VersionFile, error) {
 		return nil, err
 	}
 	stored, checked := parseVersionFile(string(b))
-	v := max(stored, cachedVersion(cachePath))
+	cached := cachedVersion(cachePath)
+	if !checked && cached >= version.Supported().Min {
+		stored = 0 // one flipped bit turns a plain 14 into 15, which would prevent a rollback
+	}
+	v := max(stored, cached)
 	f := &VersionFile{path: path, version: v, current: checked && stored == v}
 	switch {
 	case v != 0:

@@ -1,6 +1,8 @@
 package meta
 
 import (
+	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -34,4 +36,19 @@ func TestEveryFlippedBitOfVersionFileIsDamage(t *testing.T) {
 			content[bit/8] ^= 1 << (bit % 8)
 		}
 	}
+}
+
+func TestPlainNumberDoesNotFinalizeUpgrade(t *testing.T) {
+	dir, window := t.TempDir(), version.Supported()
+	cachePath := filepath.Join(dir, "topology")
+	body := fmt.Sprintf(`{"Topology":{"Version":%d}}`, window.Min)
+	cache := fmt.Sprintf("%08x\n%s", crc32.Checksum([]byte(body), crc32.MakeTable(crc32.Castagnoli)), body)
+	require.NoError(t, os.WriteFile(cachePath, []byte(cache), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "VERSION"), fmt.Appendln(nil, window.Max), 0o600))
+	f, err := CheckDirectory(dir, cachePath)
+	require.NoError(t, err)
+	require.NoError(t, f.Raise(window.Min))
+	content, err := os.ReadFile(f.path)
+	require.NoError(t, err)
+	require.Equal(t, formatVersionFile(window.Min), string(content))
 }

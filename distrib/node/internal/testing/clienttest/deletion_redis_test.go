@@ -95,7 +95,6 @@ func (n *redisNode) start() {
 
 func (n *redisNode) stop() { n.process.Load().server.Close() }
 
-func (n *redisNode) CanAnnounce() bool          { return true }
 func (n *redisNode) Tick() distrib.Timestamp    { return n.handler.Clock.Tick() }
 func (n *redisNode) Time() *clockoffset.Monitor { return n.time }
 func (n *redisNode) Ring() *ring.Ring           { return n.cluster.ring }

@@ -18,7 +18,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -139,9 +138,8 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.View})
 	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time})
 	h.StartForwarded = proposer.StartForwarded
-	clusterVersion := func() uint32 { return version.Supported().Max }
 	kv := service.New(service.Options{
-		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync, ClusterVersion: clusterVersion}),
+		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
 		Namespaces: func() core.Namespaces { return simulatedNamespaces }, Time: n.time,
 	})

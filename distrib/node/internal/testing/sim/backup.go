@@ -160,11 +160,7 @@ type restoreRun struct {
 // restoreBackup restores the backup of w, and checks every replica. Half of the restores go into a
 // new namespace, which is then dropped.
 func (w *world) restoreBackup() {
-	seed := w.rng.Uint64()
-	for w.typedValues && hasUpgrade(seed) { // the earlier cluster version refuses collections
-		seed++
-	}
-	r := restoreRun{world: newWorld(Options{Seed: seed, Log: w.log})}
+	r := restoreRun{world: newWorld(Options{Seed: w.rng.Uint64(), Log: w.log})}
 	r.coverage = w.coverage
 	r.unobserved, r.clients, r.keys, r.tokens, r.coldKeys = true, nil, nil, nil, 0
 	if w.chance(500) {

@@ -24,7 +24,7 @@ func (w *world) bootstrap(members int) {
 	t.Members, t.Joining = append(t.Members, t.Joining...), nil
 	t.Namespaces = core.Namespaces{*alwaysLinearizable, *lastWriteWins, *ordered}
 	if w.upgrades {
-		t.Version = version.First
+		t.Version = version.Supported().Min
 	}
 	w.publish(t)
 }

@@ -15,9 +15,8 @@ import (
 
 const opBytes = len(distrib.OpID{})
 
-// hasTypedValues reports whether a seed writes collections. It excludes the seeds that start at an
-// earlier cluster version, which refuses them.
-func hasTypedValues(seed uint64) bool { return seed%5 < 2 && !hasUpgrade(seed) }
+// hasTypedValues reports whether a seed writes collections.
+func hasTypedValues(seed uint64) bool { return seed%5 < 2 }
 
 // randomValue returns data, or sometimes a collection whose member it is.
 func (w *world) randomValue(data []byte) []byte {

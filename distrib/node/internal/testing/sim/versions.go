@@ -10,12 +10,20 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
-// hasUpgrade reports whether a seed starts at the previous cluster version, so that the nodes build
-// their index of versions under load.
+// hasUpgrade reports whether a seed starts at the previous cluster version. Its nodes may also
+// restart without an index of versions, which they then build under load.
 func hasUpgrade(seed uint64) bool { return seed%13 >= 10 }
 
 // upgradeRepairRate makes that build take seconds, so that faults interrupt it.
 const upgradeRepairRate = 32 << 10
+
+// dropVersions deletes the index of versions of a stopped node, unless its store is damaged. A
+// directory is in that state if release 0.3.0 has stopped just after an upgrade was finalized.
+func (n *node) dropVersions() {
+	if lost := lostOn(copyOf(n.store)); n.corruption == nil && lost.Empty() && !n.hasGarbledData() && !n.store.Full {
+		mustNot(n.store.DeleteRange([]byte{byte(core.SpaceVersion)}, []byte{byte(core.SpaceVersion) + 2}, core.SyncNow))
+	}
+}
 
 // finalizeUpgrade raises the cluster version, as soon as the metadata store is available.
 func (w *world) finalizeUpgrade() {

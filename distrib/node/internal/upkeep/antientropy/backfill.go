@@ -18,9 +18,9 @@ type Local struct {
 	Node  uint64
 	Data  *replica.Replica
 	Pacer transfer.Pacer
-	// Registers makes a copy include the registers that share their values with the records. It
-	// needs cluster version 14. These registers come from one owner, and without a fence. They only
-	// save work for a RegisterCopier, which must still run afterwards.
+	// Registers makes a copy include the registers that share their values with the records.
+	// These registers come from one owner, and without a fence. They only save work for a
+	// RegisterCopier, which must still run afterwards.
 	Registers bool
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
@@ -33,13 +32,11 @@ func ListRegisters(ctx context.Context, t core.Transport, node uint64, q core.Ke
 }
 
 // RegisterCopier makes the local replica adopt the registers of other nodes. It lists their ballots
-// first, and fetches only the values that the replica lacks. Before cluster version 14, it fetches
-// all values.
+// first, and fetches only the values that the replica lacks.
 type RegisterCopier struct {
 	Transport core.Transport
 	To        *replica.Replica
 	Throttle  func(ctx context.Context, bytes int) error
-	Version   uint32 // the cluster version
 }
 
 // errRunCopied ends the listing of a run of keys.
@@ -48,9 +45,6 @@ var errRunCopied = errors.New("the run of keys is copied")
 // Copy adopts the registers that a node has in the range of q, and returns the size of those that
 // it has fetched. It ignores q.Content. The changes become durable with the replica's next sync.
 func (c RegisterCopier) Copy(ctx context.Context, node uint64, q core.KeysRequest) (bytes int, err error) {
-	if c.Version < version.V14 {
-		return c.fetch(ctx, node, q, nil)
-	}
 	q.Content = core.ListBallots
 	err = ListRegisters(ctx, c.Transport, node, q, c.Throttle, func(page []core.PageEntry) error {
 		missing, err := c.To.AdoptBallots(page)
@@ -80,14 +74,13 @@ func (c RegisterCopier) Copy(ctx context.Context, node uint64, q core.KeysReques
 	return bytes, err
 }
 
-// fetch adopts the registers from the cursor of q through the key last, and returns their size. If
-// last is nil, it continues through q.Last.
+// fetch adopts the registers from the cursor of q through the key last, and returns their size.
 func (c RegisterCopier) fetch(ctx context.Context, node uint64, q core.KeysRequest, last []byte) (bytes int, err error) {
 	q.Content = core.ListRegisters
 	err = ListRegisters(ctx, c.Transport, node, q, c.Throttle, func(page []core.PageEntry) error {
 		bytes += core.PageBytes(page)
 		err := c.To.AdoptPage(page)
-		if err == nil && last != nil && q.Compare(page[len(page)-1].Key, last) >= 0 {
+		if err == nil && q.Compare(page[len(page)-1].Key, last) >= 0 {
 			return errRunCopied
 		}
 		return err

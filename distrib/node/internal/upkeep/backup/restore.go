@@ -16,7 +16,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
@@ -66,7 +65,7 @@ func (s *Service) BeginRestore(ctx context.Context, q *api.BeginRestoreRequest) 
 	if err != nil {
 		return nil, err
 	}
-	r := &api.BeginRestoreResponse{AcceptsCollections: s.Topology().ClusterVersion() >= version.V14}
+	r := &api.BeginRestoreResponse{AcceptsCollections: true}
 	if current != nil {
 		r.Resumed, r.Shards, r.RestoreId = current.Importing, current.Shards, current.Node
 	}
@@ -99,7 +98,7 @@ func (s *Service) beginRestoreInto(ctx context.Context, q *api.BeginRestoreReque
 		return nil, err
 	}
 	err := s.update(ctx, func(t *core.Topology) (*core.Topology, error) {
-		r = &api.BeginRestoreResponse{AcceptsCollections: t.ClusterVersion() >= version.V14}
+		r = &api.BeginRestoreResponse{AcceptsCollections: true}
 		current, err := unfinishedRestore(t, q)
 		if current != nil {
 			r.Resumed, r.Shards, r.RestoreId = true, current.Shards, current.Node
@@ -289,7 +288,7 @@ func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.Import
 	page := make([]core.PageEntry, len(q.Records))
 	for i, r := range q.Records {
 		if page[i].Key, err = restoredKey(t, r); err == nil {
-			page[i].Record, err = restoredRecord(r, actor, t.ClusterVersion())
+			page[i].Record, err = restoredRecord(r, actor)
 		}
 		if err != nil {
 			return nil, status.Errorf(codes.InvalidArgument, "record of %.80q: %v", r.GetKey(), err)
@@ -338,7 +337,7 @@ func restoredKey(t *core.Topology, r *api.BackupRecord) ([]byte, error) {
 }
 
 // restoredRecord validates r and returns its siblings as concurrent versions of actor.
-func restoredRecord(r *api.BackupRecord, actor vclock.Actor, clusterVersion uint32) (record core.Record, err error) {
+func restoredRecord(r *api.BackupRecord, actor vclock.Actor) (record core.Record, err error) {
 	last := uint32(0)
 	for _, m := range r.Siblings {
 		s := distrib.Sibling{
@@ -346,7 +345,7 @@ func restoredRecord(r *api.BackupRecord, actor vclock.Actor, clusterVersion uint
 			Value: distrib.Value{Data: m.Value, Expires: m.ExpiresMs, Time: distrib.Timestamp(m.Time)},
 		}
 		s.Value.Deleted = m.Deleted && m.Type == api.ValueType_STRING
-		s.Value.Type, err = core.ParseType(int32(m.Type), clusterVersion)
+		s.Value.Type, err = core.ParseType(int32(m.Type))
 		switch {
 		case err != nil:
 			return nil, err

@@ -7,7 +7,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
@@ -20,17 +19,15 @@ func TestCollectionIsNeverRestoredAsString(t *testing.T) {
 		{Value: distrib.Value{Type: distrib.TypeSet, Dropped: true, Expires: 1}},
 	}
 	r := backupRecord(entry)
-	restored, err := restoredRecord(r, vclock.Actor{}, version.V14)
+	restored, err := restoredRecord(r, vclock.Actor{})
 	require.NoError(t, err)
 	require.Equal(t, entry.Record[0].Value, restored[0].Value)
 	require.Equal(t, distrib.Value{Deleted: true}, restored[1].Value)
 
-	_, err = restoredRecord(r, vclock.Actor{}, version.First)
-	require.ErrorIs(t, err, core.ErrCollectionsNeedUpgrade)
 	r.Siblings[0].Type = api.ValueType_HASH
-	_, err = restoredRecord(r, vclock.Actor{}, version.V14)
+	_, err = restoredRecord(r, vclock.Actor{})
 	require.ErrorContains(t, err, "truncated")
 	r.Siblings[0].Type = api.ValueType_STRING // as release 0.2.0 sees it
-	_, err = restoredRecord(r, vclock.Actor{}, version.First)
+	_, err = restoredRecord(r, vclock.Actor{})
 	require.ErrorContains(t, err, "a tombstone has a value")
 }

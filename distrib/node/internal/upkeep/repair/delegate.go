@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -32,7 +31,7 @@ const minDelegatedSlots = 256
 // delegateDirty delegates the repair of other nodes' slots, if many slots are dirty. It returns the
 // ranges that the node must repair itself, and reports whether it has delegated all others.
 func (s *Repairer) delegateDirty(ctx context.Context) (kept []ring.Span, all bool) {
-	own := s.keptSlots(s.opts.Dirty.Count() >= minDelegatedSlots)
+	own := s.keptSlots(s.opts.Dirty.Count() >= s.delegateFrom)
 	all = true
 	failed := map[uint64]bool{} // each further request to such a node could cost a timeout
 	for _, r := range s.dirtyChunks(damage.Tokens{wholeRing}.Without(own)) {
@@ -49,7 +48,7 @@ func (s *Repairer) delegateDirty(ctx context.Context) (kept []ring.Span, all boo
 
 // keptSlots returns the slots whose repair the node does not delegate.
 func (s *Repairer) keptSlots(manyDirty bool) damage.Tokens {
-	if !manyDirty || s.opts.Topology().ClusterVersion() < version.V14 {
+	if !manyDirty {
 		return damage.Tokens{wholeRing}
 	}
 	var own slotList

@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 )
@@ -48,17 +47,6 @@ func marksLostInDelegation(t *testing.T) (lost int) {
 		}
 	}
 	return lost
-}
-
-func TestDelegationWaitsForUpgrade(t *testing.T) {
-	c := newCluster(t, 6)
-	c.topology.Version = version.First
-	s := c.start(1)
-	other := c.start(2)
-	require.NoError(t, s.opts.Dirty.MarkRange(wholeRing))
-	s.repairAllDirty(t.Context())
-	require.Zero(t, s.opts.Dirty.Count())
-	require.Zero(t, other.opts.Dirty.Count())
 }
 
 func TestManualRepairDelegates(t *testing.T) {

@@ -50,26 +50,12 @@ func (s *Repairer) updateIndexes(ctx context.Context) error {
 	return cmp.Or(s.indexVersions(ctx), s.updateDigests(ctx))
 }
 
-var errUpgraded = errors.New("the cluster version has changed")
-
-// updateDigests computes the missing digests, which can take hours. It returns early when an
-// upgrade is finalized, so that the index of versions is built first.
+// updateDigests computes the missing digests, which can take hours.
 func (s *Repairer) updateDigests(ctx context.Context) error {
 	if !s.needsDigests() {
 		return nil
 	}
-	before := s.opts.Topology().ClusterVersion()
-	pace := s.opts.Digests.Pace(ctx)
-	err := s.opts.Data.UpdateDigests(func(bytes int) error {
-		if s.opts.Topology().ClusterVersion() != before {
-			return errUpgraded
-		}
-		return pace(bytes)
-	})
-	if errors.Is(err, errUpgraded) {
-		return nil
-	}
-	return err
+	return s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx))
 }
 
 func (s *Repairer) needsDigests() bool {

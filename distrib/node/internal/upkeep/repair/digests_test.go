@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -98,27 +97,6 @@ func TestSlowRecheckKeepsIndex(t *testing.T) {
 		defer cancel()
 		s.digestLoop(ctx)
 		require.GreaterOrEqual(t, s.Data.ValuesLoaded()-before, int64(keys))
-	})
-}
-
-func TestConversionDoesNotWaitForDigests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		c.topology.Version = version.V14 - 1
-		s := c.start(1)
-		s.opts.DigestLeafBytes = defaultDigestLeafBytes
-		s.Data.Recheck(0, math.MaxUint64)
-		steps := 0
-		s.opts.Digests.Throttle = func(context.Context, int) error {
-			c.topology.Version = version.V14
-			steps++
-			require.Equal(t, steps > 1, len(s.Data.Unindexed()) == 0, "step %d", steps)
-			return nil
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), digestRetryWait/2)
-		defer cancel()
-		s.digestLoop(ctx)
-		require.Equal(t, 64, steps, "one page of the index, and all digests but the one that noticed the upgrade")
 	})
 }
 

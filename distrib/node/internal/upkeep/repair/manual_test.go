@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
@@ -168,8 +168,8 @@ func (c *comparedRanges) nodesAt(token uint64) (nodes []uint64) {
 
 func TestManualRepairComparesEachRangeOnce(t *testing.T) {
 	c := newCluster(t, 5)
-	c.topology.Version = version.First // delegates nothing
 	n := c.start(1)
+	n.delegateFrom = math.MaxInt
 	compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 	n.opts.Transport = compared
 	require.NoError(t, n.opts.Dirty.MarkRange(wholeRing))
@@ -191,8 +191,8 @@ func TestManualRepairFollowsTopologyChange(t *testing.T) {
 		all           bool
 	}{{3, 6, true}, {4, 6, false}, {6, 4, false}} {
 		c := newCluster(t, tc.before)
-		c.topology.Version = version.First // delegates nothing
 		n := c.start(1)
+		n.delegateFrom = math.MaxInt
 		compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 		n.opts.Transport = compared
 		require.NoError(t, n.opts.Dirty.MarkRange(wholeRing))

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
@@ -24,10 +23,7 @@ func isRebuildingEmpty(records recovery.Holding) bool {
 
 // local describes this node as the receiver of a rebuild's copies.
 func (s *Repairer) local() antientropy.Local {
-	return antientropy.Local{
-		Node: s.opts.Self.ID, Data: s.opts.Data, Pacer: s.opts.Copies,
-		Registers: s.registersFollowRecords() && s.opts.Topology().ClusterVersion() >= version.V14,
-	}
+	return antientropy.Local{Node: s.opts.Self.ID, Data: s.opts.Data, Pacer: s.opts.Copies, Registers: s.registersFollowRecords()}
 }
 
 // prefetch copies this node's segments within spans together, if it is rebuilding a lost store.

@@ -156,7 +156,7 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 	meter := s.opts.Meters.Start("registers", damage.Tokens(spans).Share())
 	defer meter.Stop()
 	copier := antientropy.RegisterCopier{
-		Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.opts.Copies.Throttle, Version: s.opts.Topology().ClusterVersion(),
+		Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.opts.Copies.Throttle,
 	}
 	var failures sync.Map // errors by node ID
 	group, _ := sched.NewGroup(ctx, s.sched, transfer.Concurrency)

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -47,30 +46,27 @@ func (v *valueCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest)
 
 func TestRegisterCopyFetchesOnlyMissingValues(t *testing.T) {
 	const keys = 2000
-	for clusterVersion, wantValues := range map[uint32]int{version.First: 2 * keys, version.V14: keys / 2} {
-		c := newCluster(t, 3)
-		c.topology.Version = clusterVersion
-		n, second, third := c.start(1), c.start(2), c.start(3)
-		latest := registerAt(2)
-		latest.Promised.Time++
-		for i := range keys {
-			key := fmt.Append(nil, i)
-			second.learn(t, key, latest)
-			third.learn(t, key, latest)
-			// The node lacks the key, its latest value, its latest promise, or nothing.
-			if own := []*register.State{nil, registerAt(1), registerAt(2), latest}[i%4]; own != nil {
-				n.learn(t, key, own)
-			}
+	c := newCluster(t, 3)
+	n, second, third := c.start(1), c.start(2), c.start(3)
+	latest := registerAt(2)
+	latest.Promised.Time++
+	for i := range keys {
+		key := fmt.Append(nil, i)
+		second.learn(t, key, latest)
+		third.learn(t, key, latest)
+		// The node lacks the key, its latest value, its latest promise, or nothing.
+		if own := []*register.State{nil, registerAt(1), registerAt(2), latest}[i%4]; own != nil {
+			n.learn(t, key, own)
 		}
-		counter := &valueCounter{Transport: c}
-		n.opts.Transport = counter
-		require.NoError(t, n.copyRegisters(t.Context()))
-		require.EqualValues(t, wantValues, counter.values.Load())
-		for i := range keys {
-			got, err := n.Data.Register(fmt.Append(nil, i))
-			require.NoError(t, err)
-			got.Copied = false
-			require.Equal(t, register.AppendState(nil, latest), register.AppendState(nil, &got), "key %d", i)
-		}
+	}
+	counter := &valueCounter{Transport: c}
+	n.opts.Transport = counter
+	require.NoError(t, n.copyRegisters(t.Context()))
+	require.EqualValues(t, keys/2, counter.values.Load())
+	for i := range keys {
+		got, err := n.Data.Register(fmt.Append(nil, i))
+		require.NoError(t, err)
+		got.Copied = false
+		require.Equal(t, register.AppendState(nil, latest), register.AppendState(nil, &got), "key %d", i)
 	}
 }

@@ -2,8 +2,6 @@ package repair
 
 import (
 	"context"
-
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 )
 
 // IndexingKind is the api.Copy.Kind of building the index of versions.
@@ -13,13 +11,13 @@ const IndexingKind = "versions"
 // progress. It hides the small steps of recheckIfDue.
 const minReportedShare = 0.01
 
-// indexVersions completes the replica's index of versions, once the cluster version allows one.
-// That converts the store of an earlier release, and replaces damaged entries.
+// indexVersions completes the replica's index of versions. That replaces damaged entries, and
+// continues a conversion that release 0.3.0 has begun.
 func (s *Repairer) indexVersions(ctx context.Context) error {
 	damaged := s.opts.Store.Lost()
 	lost := damaged.Tokens()
 	work := s.opts.Data.Unindexed().Without(lost)
-	if len(work) == 0 || s.opts.Topology().ClusterVersion() < version.V14 {
+	if len(work) == 0 {
 		return nil
 	}
 	meter := s.opts.Meters.Start(IndexingKind, work.Share())

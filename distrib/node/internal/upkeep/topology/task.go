@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -317,7 +316,7 @@ func (m *Rebalancer) prefetch(ctx context.Context, t *core.Topology, indexes []i
 
 // local describes this node as the receiver of its incoming ranges.
 func (m *Rebalancer) local() antientropy.Local {
-	return antientropy.Local{Node: m.opts.Self, Data: m.opts.Replica, Pacer: m.opts.Pacer, Registers: m.topology().ClusterVersion() >= version.V14}
+	return antientropy.Local{Node: m.opts.Self, Data: m.opts.Replica, Pacer: m.opts.Pacer, Registers: true}
 }
 
 // checkFenced returns an error for each of the given nodes that may still execute a request from
@@ -355,7 +354,7 @@ func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, e
 	// The copy of the registers is safe because, by the time they are read, the old owners no
 	// longer accept requests from before the change.
 	copier := antientropy.RegisterCopier{
-		Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.opts.Pacer.Throttle, Version: m.topology().ClusterVersion(),
+		Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.opts.Pacer.Throttle,
 	}
 	for _, from := range p.from {
 		if err == nil {

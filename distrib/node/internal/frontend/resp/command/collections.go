@@ -26,7 +26,7 @@ func withCollections(specs map[string]*spec) map[string]*spec {
 	for t, commands := range collectionCommands {
 		for name, c := range commands {
 			size := func(e *Entry, args [][]byte) int { return collectionSize(name, e, args) }
-			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t, name), allocates: size, onCollection: true}
+			specs[name] = &spec{arity: c.arity, access: c.access, run: c.run.on(t, name), allocates: size}
 		}
 	}
 	return specs

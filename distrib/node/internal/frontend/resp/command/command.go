@@ -83,8 +83,6 @@ type spec struct {
 	allocates func(e *Entry, args [][]byte) int
 	// combine merges the replies for the single keys of allKeys and keyPairs.
 	combine func([]Reply) Reply
-	// onCollection marks the commands on hashes, sets, sorted sets and lists.
-	onCollection bool
 }
 
 var specs = withCollections(map[string]*spec{
@@ -228,9 +226,6 @@ func (c Call) Access() Access {
 	}
 	return c.spec.access
 }
-
-// WritesCollection reports whether the call may change the members of a collection.
-func (c Call) WritesCollection() bool { return c.spec.onCollection && c.spec.access != Read }
 
 // Keys returns the keys of the call in their order, including duplicates.
 func (c Call) Keys() [][]byte {

@@ -134,7 +134,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Flushes orders the Redis commands of all nodes with a flush. It needs cluster version 14.
+// Flushes orders the Redis commands of all nodes with a flush.
 type FlushesClient interface {
 	// AnnounceFlush tells the callee about a flush that the caller runs.
 	AnnounceFlush(ctx context.Context, in *AnnounceFlushRequest, opts ...grpc.CallOption) (*AnnounceFlushResponse, error)
@@ -162,7 +162,7 @@ func (c *flushesClient) AnnounceFlush(ctx context.Context, in *AnnounceFlushRequ
 // All implementations must embed UnimplementedFlushesServer
 // for forward compatibility.
 //
-// Flushes orders the Redis commands of all nodes with a flush. It needs cluster version 14.
+// Flushes orders the Redis commands of all nodes with a flush.
 type FlushesServer interface {
 	// AnnounceFlush tells the callee about a flush that the caller runs.
 	AnnounceFlush(context.Context, *AnnounceFlushRequest) (*AnnounceFlushResponse, error)
