@@ -771,8 +771,8 @@ type GetRequest struct {
 	OmitValues bool `protobuf:"varint,7,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The client checks Sibling.type. Otherwise a request whose response would hold the bytes of a
-	// collection fails with INVALID_ARGUMENT, so that no client mistakes them for a string.
+	// Nodes of release 0.3.0 return the bytes of a collection only if this is set. Later nodes ignore
+	// it, so every client must check Sibling.type.
 	AcceptCollections bool `protobuf:"varint,8,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1194,7 +1194,7 @@ type PutRequest struct {
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The type of value. The node validates a collection.
 	Type ValueType `protobuf:"varint,11,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
-	// As in GetRequest, for Failure.current.
+	// As in GetRequest.
 	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1577,8 +1577,7 @@ type CompareAndSwapRequest struct {
 	Type ValueType `protobuf:"varint,18,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
 	// The type of expect_value, which must match too. It must be unset with any other condition.
 	ExpectType ValueType `protobuf:"varint,19,opt,name=expect_type,json=expectType,proto3,enum=cambium.v1.ValueType" json:"expect_type,omitempty"`
-	// As in GetRequest, except that an applied swap still succeeds. Its field current then has only
-	// the version, and a context that covers nothing.
+	// As in GetRequest.
 	AcceptCollections bool `protobuf:"varint,20,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -2093,7 +2092,7 @@ type ScanRequest struct {
 	KnownTags []uint64 `protobuf:"fixed64,11,rep,packed,name=known_tags,json=knownTags,proto3" json:"known_tags,omitempty"`
 	// Return only the keys of this namespace. If it is empty, return the keys outside any namespace.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// As in GetRequest. A scan with keys_only does not need it.
+	// As in GetRequest.
 	AcceptCollections bool `protobuf:"varint,12,opt,name=accept_collections,json=acceptCollections,proto3" json:"accept_collections,omitempty"`
 	// As in GetRequest, for each key that the scan omits as deleted or expired. A node of release
 	// 0.3.0 ignores it.
@@ -3191,7 +3190,7 @@ type Failure struct {
 	//   - TICKET_EXPIRED: the ticket predates a round of tombstone reaping or a change of replicas.
 	//     Reserve again only if no earlier request with the ticket can have been applied.
 	//   - TOO_LARGE: the response, or the siblings in a linearizable operation, exceed a size limit.
-	//   - INVALID_ARGUMENT: the request is malformed, or needs accept_collections.
+	//   - INVALID_ARGUMENT: the request is malformed.
 	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.
 	//
 	// Linearizable writes can also fail with:

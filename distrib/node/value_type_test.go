@@ -45,7 +45,7 @@ func TestTypeSurvivesReplication(t *testing.T) {
 		_, err := n1.Hints.Merge(&core.MergeRequest{Key: key("hint"), Record: record, HintFor: c.nodes["n3"].server.Self().ID})
 		require.NoError(t, err)
 		n1.Quorum.MarkDirty(key("repair"))
-		read := &api.GetRequest{Key: key("read repair"), Level: &api.Level{Consistency: api.Consistency_ALL}, Repair: true, AcceptCollections: true}
+		read := &api.GetRequest{Key: key("read repair"), Level: &api.Level{Consistency: api.Consistency_ALL}, Repair: true}
 		c.eventually("the read succeeds", func() bool {
 			_, err := n1.Service.Get(t.Context(), read)
 			return err == nil

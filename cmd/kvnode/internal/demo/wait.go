@@ -242,7 +242,7 @@ func (s *shell) localVersions(ctx context.Context, node int, key string) (string
 	if err != nil {
 		return "", err
 	}
-	a, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: []byte(key), Level: &api.Level{Nodes: 1, Strict: true}, AcceptCollections: true})
+	a, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: []byte(key), Level: &api.Level{Nodes: 1, Strict: true}})
 	dots := []string{string(a.GetContext())} // covers deleted keys, which return no siblings
 	for _, v := range a.GetSiblings() {
 		dots = append(dots, fmt.Sprint(v.GetDot().GetNode(), v.GetDot().GetActorEpoch(), v.GetDot().GetCounter()))

@@ -32,7 +32,6 @@ var errVersionGone = conflict("the read did not return this version: it has been
 
 // readVersion returns the live sibling with the given versionID.
 func readVersion(ctx context.Context, kv api.KVServer, get *api.GetRequest, version string) (*api.Sibling, error) {
-	get.AcceptCollections = true
 	current, err := kv.Get(ctx, get)
 	if err != nil {
 		return nil, err

@@ -68,13 +68,13 @@ func write(ctx context.Context, kv api.KVServer, q *writeRequest) (*api.PutRespo
 	if !known {
 		return nil, httpapi.Invalid("invalid consistency %.20q: want one, quorum or all", q.Consistency)
 	}
-	put := &api.PutRequest{Namespace: q.Namespace, Key: q.Key, Level: &api.Level{Consistency: consistency}, Context: q.Context, AcceptCollections: true}
+	put := &api.PutRequest{Namespace: q.Namespace, Key: q.Key, Level: &api.Level{Consistency: consistency}, Context: q.Context}
 	switch {
 	case q.Action == "put":
 		put.Value, put.TtlMs, put.ExpiresMs = q.Value, q.TTLMillis, q.Expires
 		return kv.Put(ctx, put)
 	case q.Action == "delete":
-		return kv.Delete(ctx, &api.DeleteRequest{Namespace: q.Namespace, Key: q.Key, Level: put.Level, Context: q.Context, AcceptCollections: true})
+		return kv.Delete(ctx, &api.DeleteRequest{Namespace: q.Namespace, Key: q.Key, Level: put.Level, Context: q.Context})
 	case q.Action == "keep" && len(q.Context) > 0:
 		return keep(ctx, kv, put, q.Version)
 	}
@@ -98,7 +98,7 @@ func keep(ctx context.Context, kv api.KVServer, put *api.PutRequest, version str
 func swap(ctx context.Context, kv api.KVServer, q *writeRequest) error {
 	request := &api.CompareAndSwapRequest{
 		Namespace: q.Namespace, Key: q.Key, Value: q.Value, Delete: q.Action == "delete", TtlMs: q.TTLMillis, ExpiresMs: q.Expires,
-		Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}, AcceptCollections: true,
+		Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
 	}
 	if len(q.Context) > 0 {
 		request.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: q.Context}

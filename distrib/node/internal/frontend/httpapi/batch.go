@@ -74,7 +74,7 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 func (x *requestState) batchGet() error {
 	gets, err := readBatch(x, func(item jsonKey) (*api.GetRequest, error) {
 		key, err := decodeBytes("key", item.Key, item.KeyBase64)
-		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level, AcceptCollections: x.acceptCollections}, err
+		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level}, err
 	})
 	if err != nil {
 		return err
@@ -85,9 +85,11 @@ func (x *requestState) batchGet() error {
 	if err != nil {
 		return err
 	}
-	sendResults(x, gets, r.Results, func(w jsonWriter, _ *api.GetRequest, result *api.SessionResponse) {
+	sendResults(x, gets, r.Results, func(w jsonWriter, q *api.GetRequest, result *api.SessionResponse) {
 		if f := result.GetFailure(); f != nil {
 			w.fields(failedFields{failureError(f)})
+		} else if err := x.checkTypes(q.Key, result.GetGet()); err != nil {
+			w.fields(failedFields{errorOf(err)})
 		} else {
 			w.contents(result.GetGet())
 		}
@@ -111,7 +113,7 @@ type writtenFields struct {
 }
 
 func (x *requestState) putRequest(item putItem) (q *api.PutRequest, err error) {
-	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs, AcceptCollections: true}
+	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs}
 	if q.Key, err = decodeBytes("key", item.Key, item.KeyBase64); err != nil {
 		return nil, err
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
-	"slices"
 	"strconv"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -35,15 +34,14 @@ func (x *requestState) get() error {
 	if len(g.Siblings) == 1 {
 		x.w.Header().Set(typeHeader, distrib.Type(g.Siblings[0].Type).String())
 	}
-	firstCollection := slices.IndexFunc(g.Siblings, func(s *api.Sibling) bool { return s.Type != api.ValueType_STRING })
+	wrongType := x.checkTypes(x.key, g)
 	switch {
 	case x.condition.matchHolds(tag) && !x.condition.noneMatchHolds(tag):
 		x.w.WriteHeader(http.StatusNotModified)
 	case len(g.Siblings) == 0:
 		return Refusal(http.StatusNotFound, api.ReasonNotFound, fmt.Sprintf("get %q: the key has no value", x.key))
-	case firstCollection >= 0 && !x.acceptCollections:
-		return Invalid("get %q: wrong type: it holds a %s, not a string; accept_collections=true returns its encoding",
-			x.key, distrib.Type(g.Siblings[firstCollection].Type))
+	case wrongType != nil:
+		return wrongType
 	case len(g.Siblings) > 1:
 		x.sendJSON(http.StatusMultipleChoices, func(w jsonWriter) {
 			w.bytes("key", x.key)
@@ -59,10 +57,21 @@ func (x *requestState) get() error {
 	return nil
 }
 
+// checkTypes returns an error if g has a collection and the request has not asked for one, because
+// an HTTP client could mistake its encoding for a string.
+func (x *requestState) checkTypes(key []byte, g *api.GetResponse) error {
+	for _, s := range g.Siblings {
+		if s.Type != api.ValueType_STRING && !x.acceptCollections {
+			return Invalid("get %q: wrong type: it holds a %s, not a string; accept_collections=true returns its encoding", key, distrib.Type(s.Type))
+		}
+	}
+	return nil
+}
+
 func (x *requestState) read() (*api.GetResponse, error) {
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	return x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level, AcceptCollections: true})
+	return x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level})
 }
 
 func (x *requestState) put() error {
@@ -78,7 +87,7 @@ func (x *requestState) put() error {
 	id := x.retryID // the client does not say which attempt is the first, so each counts as retried
 	p, err := x.KV.Put(ctx, &api.PutRequest{
 		Namespace: x.namespace, Key: x.key, Value: value, Level: x.writeLevel(id), Context: x.context, TtlMs: x.ttlMs,
-		OpId: id, Since: id.since(), Retried: id != nil, AcceptCollections: true,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
 		return x.writeFailure(err)
@@ -96,7 +105,7 @@ func (x *requestState) delete() error {
 	id := x.retryID
 	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
 		Namespace: x.namespace, Key: x.key, Level: x.writeLevel(id), Context: x.context,
-		OpId: id, Since: id.since(), Retried: id != nil, AcceptCollections: true,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
 		return x.writeFailure(err)

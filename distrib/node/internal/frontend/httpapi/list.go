@@ -128,7 +128,7 @@ func (x *requestState) scanPage() (entries []listedKey, next string, err error) 
 		before, rangeBegan := len(entries), time.Now()
 		err := x.KV.Scan(&api.ScanRequest{
 			Namespace: x.namespace, Prefix: x.prefix, Start: x.start, End: x.end, Reverse: x.reverse, Level: x.level, KeysOnly: !x.details,
-			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before), AcceptCollections: true,
+			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before),
 		}, found)
 		switch {
 		case err != nil && time.Since(began) >= x.timeout && len(entries) > before:

@@ -22,7 +22,6 @@ func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	q.Namespace, q.Key = x.namespace, x.key
-	q.AcceptCollections = true // the response has no value
 	run := func(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
 		return x.trySwap(ctx, q, x.retryID)
 	}
@@ -73,7 +72,7 @@ func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest
 //  2. The register reports the mismatch only to the request that cancels an ID, and ABORTED to all
 //     others. Only that request may write under the next ID. If it stops, no request ever writes.
 func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
-	current, err := x.KV.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: linearizable, AcceptCollections: true})
+	current, err := x.KV.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: linearizable})
 	if err != nil {
 		return nil, err
 	}

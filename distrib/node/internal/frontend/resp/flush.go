@@ -168,7 +168,7 @@ func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err er
 func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.ScanEntry) error) error {
 	ctx := admission.WithContinuation(service.WithCutoff(f.server.closing, cutoff))
 	for _, name := range f.namespaces {
-		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix), AcceptCollections: true, Repair: true}
+		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix), Repair: true}
 		if err := f.scan(ctx, q, func(e *api.ScanEntry) error { return visit(location{name, string(e.Key)}, e) }); err != nil {
 			return err
 		}

@@ -86,7 +86,7 @@ func (s *store) get(ctx context.Context, at location, level *api.Level, reserve 
 			return shortage == nil
 		})
 	}
-	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level, AcceptCollections: true}
+	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level}
 	r, err := withRetries(ctx, s.retries, commandTimeout, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
 	if err != nil {
 		return state{}, cmp.Or(shortage, err)
@@ -161,7 +161,7 @@ func (s *store) swap(ctx context.Context, at location, k *state, attempt int, ti
 	return withRetries(ctx, s.retries, timeout+transferTime(&k.Entry), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
 		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
 			Namespace: at.namespace, Key: []byte(at.key), Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: k.context},
-			Value: k.Value, Type: api.ValueType(k.Type), Delete: !k.Exists, ExpiresMs: k.Expires, AcceptCollections: true,
+			Value: k.Value, Type: api.ValueType(k.Type), Delete: !k.Exists, ExpiresMs: k.Expires,
 			OpId: id[:], Since: uint64(since), Retried: retried, Attempt: uint32(attempt),
 		})
 	})

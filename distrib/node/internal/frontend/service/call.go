@@ -21,8 +21,7 @@ type call struct {
 	done func()
 
 	opInfo
-	causalContext     vclock.Clock // the context that the client sent with a write
-	acceptCollections bool         // as in the request
+	causalContext vclock.Clock // the context that the client sent with a write
 
 	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
 	reserved bool // the call has waited for the memory of its response
@@ -90,10 +89,6 @@ func (c *call) getResponse(r core.Record, seen vclock.Clock, now int64) *api.Get
 
 // finishGet ends a get that has read the key.
 func (c *call) finishGet(g *api.GetResponse) {
-	if err := checkAccepted(c.acceptCollections, c.userKey(), g.Siblings); err != nil {
-		c.fail(err)
-		return
-	}
 	if o := c.server.opts.Operations; o != nil && len(g.Siblings) > 0 {
 		o.Found(len(g.Siblings))
 	}

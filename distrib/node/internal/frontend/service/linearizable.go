@@ -163,9 +163,6 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.Clock {
 // mismatch returns the Failure for a write whose context does not cover the current versions.
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	current := c.current(r)
-	if err := checkAccepted(c.acceptCollections, c.userKey(), current.Siblings); err != nil {
-		return c.server.failure(c.ctx, c.opInfo, err)
-	}
 	return &api.Failure{
 		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: current,
 		Message:    c.op + " " + quoteKey(c.userKey()) + ": the key has changed since the context was read; outcome FAILED",
@@ -178,7 +175,6 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	now, clockErr := s.opts.Time.Now()
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
-	c.acceptCollections = q.GetAcceptCollections()
 	c.recordTraffic(hotkey.Write, len(q.GetValue()))
 	at, refused := s.timestamp()
 	op, err := s.swapOperation(q, c.key, now.Latest, at)
@@ -195,14 +191,6 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 func (c *call) handleSwapResult(r *linear.Result) {
 	mismatch := mismatches[r.Verdict]
 	current := c.current(r)
-	if err := checkAccepted(c.acceptCollections, c.userKey(), current.Siblings); err != nil {
-		if mismatch != api.CompareAndSwapResponse_NONE {
-			c.fail(err)
-			return
-		}
-		// An applied swap must succeed. Its context must not cover a value that it does not show.
-		current = &api.GetResponse{Version: r.Version, Context: core.AppendContext(nil, c.key, vclock.Clock{})}
-	}
 	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
 		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: current, OpId: r.Op[:],
 	}}

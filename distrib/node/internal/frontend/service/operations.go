@@ -32,7 +32,6 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 	s := c.server
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "get", q, q.GetLevel(), s.opts.Now())
-	c.acceptCollections = q.GetAcceptCollections()
 	o, err := readOptions(q)
 	_, clockErr := s.opts.Time.Now()
 	if err = cmp.Or(keyErr, err, clockErr); err != nil {
@@ -124,7 +123,6 @@ func (c *call) write(q writeRequest, v distrib.Value, ttlMs uint64, now clockoff
 	s := c.server
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, writeName(v.Deleted), q, q.GetLevel(), s.opts.Now())
-	c.acceptCollections = q.GetAcceptCollections()
 	c.recordTraffic(hotkey.Write, len(v.Data))
 	o, err := c.writeOptions(q, now)
 	if err = cmp.Or(keyErr, err, valueErr, checkTTL(now, ttlMs, c.linearizable || o.W != 1)); err != nil {

@@ -92,7 +92,6 @@ type writeRequest interface {
 	versionedRequest
 	identifiedRequest
 	GetTicket() []byte
-	GetAcceptCollections() bool
 }
 
 // reservedValue returns the value that q describes, without its bytes. now and at are as in

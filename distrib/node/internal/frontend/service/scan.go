@@ -180,9 +180,6 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	}
 	token := ring.TokenOf(stored).Hi
 	e := p.entry(stored, token, r, latest)
-	if err := checkAccepted(p.request.GetAcceptCollections(), e.Key, e.Siblings); err != nil {
-		return err
-	}
 	size := e.SizeVT()
 	if n := len(p.entries); n == pageKeys || (n > 0 && p.bytes+size > pageBytes) {
 		if err := p.flush(); err != nil {

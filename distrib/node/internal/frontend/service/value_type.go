@@ -15,19 +15,6 @@ func typeOf(number api.ValueType) (distrib.Type, error) {
 	return t, nil
 }
 
-// checkAccepted returns an error if siblings hold the bytes of a collection and the request has not
-// set accept_collections. Its reason is INVALID_ARGUMENT, because the clients of release 0.2.0
-// would retry after a reason that they do not know.
-func checkAccepted(acceptCollections bool, key []byte, siblings []*api.Sibling) error {
-	for _, s := range siblings {
-		if !acceptCollections && s.Type != api.ValueType_STRING && len(s.Value) > 0 {
-			return invalid("wrong type: the key %q holds a %s, not a string; use a client of release 0.3.0 or later, or set accept_collections",
-				key, distrib.Type(s.Type))
-		}
-	}
-	return nil
-}
-
 // latestType returns api.ScanEntry.Type for a result of core.AsOf.
 func latestType(current core.Record) api.ValueType {
 	var latest distrib.Value

@@ -40,7 +40,7 @@ func TestTypedWritesAreValidated(t *testing.T) {
 	})
 }
 
-func TestCollectionsMustBeAccepted(t *testing.T) {
+func TestResponsesReportTypes(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		c.server.opts.HotReadRate = DefaultHotReadRate
 		key := []byte("k")
@@ -49,25 +49,15 @@ func TestCollectionsMustBeAccepted(t *testing.T) {
 		require.True(t, do(swap(first)).GetCompareAndSwap().GetSwapped())
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: oneMember, Type: api.ValueType_SET, Level: linearLevel})).GetPut())
 
-		stale := &api.GetRequest{Key: key, MaxStalenessMs: 1000, Spread: 3, AcceptCollections: true}
-		for _, q := range []*api.GetRequest{stale, stale, {Key: key, OmitValues: true}} {
+		stale := &api.GetRequest{Key: key, MaxStalenessMs: 1000, Spread: 3}
+		for _, q := range []*api.GetRequest{stale, stale, {Key: key}, {Key: key, Level: linearLevel}, {Key: key, OmitValues: true}} {
 			require.Equal(t, api.ValueType_SET, do(get(q)).GetGet().GetSiblings()[0].Type)
 		}
-		for _, q := range []*api.SessionRequest{
-			get(&api.GetRequest{Key: key}),
-			get(&api.GetRequest{Key: key, Level: linearLevel}),
-			get(&api.GetRequest{Key: key, MaxStalenessMs: 1000}),
-			put(&api.PutRequest{Key: key, Level: linearLevel, Context: absentContext(key)}),
-			del(&api.DeleteRequest{Key: key, Level: linearLevel, Context: absentContext(key)}),
-			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: oneMember}}),
-		} {
-			requireRefused(t, do(q), "holds a set")
-		}
+		asString := do(swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: oneMember}})).GetCompareAndSwap()
+		require.False(t, asString.GetSwapped())
+		require.Equal(t, api.ValueType_SET, asString.Current.Siblings[0].Type)
 
-		retried := do(swap(first)).GetCompareAndSwap()
-		require.True(t, retried.GetSwapped())
-		require.Empty(t, retried.Current.Siblings)
-		require.Equal(t, absentContext(key), retried.Current.Context)
+		require.True(t, do(swap(first)).GetCompareAndSwap().GetSwapped())
 		first.Type = api.ValueType_LIST
 		require.Equal(t, api.ReasonIDReused, do(swap(first)).GetFailure().GetReason())
 	})
@@ -85,7 +75,6 @@ func TestScanReportsLatestType(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, c.server.Scan(&api.ScanRequest{KeysOnly: true}, stream))
-	require.NoError(t, c.server.Scan(&api.ScanRequest{AcceptCollections: true}, stream))
-	require.Equal(t, api.ReasonInvalidArgument, failureOf(t, c.server.Scan(&api.ScanRequest{}, stream)).Reason)
+	require.NoError(t, c.server.Scan(&api.ScanRequest{}, stream))
 	require.Equal(t, []api.ValueType{api.ValueType_LIST, api.ValueType_LIST}, types)
 }

@@ -85,7 +85,7 @@ func (w *watchReader) readKey(ctx context.Context, visit func([]byte, []*api.Sib
 	memory := s.opts.Memory.Reservation()
 	defer memory.Release()
 	get := func(omitValues bool) *api.SessionResponse {
-		q := &api.GetRequest{Namespace: w.request.GetNamespace(), Key: key, Level: w.level(), OmitValues: omitValues, AcceptCollections: true}
+		q := &api.GetRequest{Namespace: w.request.GetNamespace(), Key: key, Level: w.level(), OmitValues: omitValues}
 		return s.runAdmitted(ctx, q, limits{node: s.limit}, func() *api.SessionResponse { return runWithMemory(ctx, s, &memory, (*call).get, q) })
 	}
 	r := get(true)

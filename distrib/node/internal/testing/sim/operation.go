@@ -160,7 +160,7 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	}
 	// The fields of put serve all kinds of write.
 	put := &api.PutRequest{Namespace: namespace, Key: key, Value: []byte(x.Value), Level: x.level, Ticket: x.ticket}
-	put.Type, put.AcceptCollections = api.ValueType(typeOf(put.Value)), true
+	put.Type = api.ValueType(typeOf(put.Value))
 	if x.ticket == nil || kind == reserveRequest {
 		put.Context, put.ExpiresMs = x.context, x.expiresMillis
 		if x.expiresMillis == 0 {
@@ -173,7 +173,7 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	q := &api.SessionRequest{}
 	switch isSwap := !x.Eventual && x.If != check.Always && (x.If != check.IfContextDescends || x.asSwap); {
 	case kind == getRequest:
-		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted, AcceptCollections: true}
+		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted}
 		if x.MaxStaleness > 0 { // the spread makes every node keep a copy
 			get.MaxStalenessMs, get.Spread = uint32(time.Duration(x.MaxStaleness).Milliseconds()), numOwners
 		}
@@ -192,14 +192,14 @@ func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest 
 	case isSwap:
 		swap := &api.CompareAndSwapRequest{
 			Namespace: namespace, Key: key, Value: put.Value, Delete: x.Delete, TtlMs: put.TtlMs, ExpiresMs: put.ExpiresMs,
-			OpId: put.OpId, Retried: retried, Since: put.Since, Uncommitted: x.allowUncommitted, Type: put.Type, AcceptCollections: true,
+			OpId: put.OpId, Retried: retried, Since: put.Since, Uncommitted: x.allowUncommitted, Type: put.Type,
 		}
 		x.setCondition(swap)
 		q.Op = &api.SessionRequest_CompareAndSwap{CompareAndSwap: swap}
 	case x.Delete:
 		q.Op = &api.SessionRequest_Delete{Delete: &api.DeleteRequest{
 			Namespace: namespace, Key: key, Level: x.level, Context: put.Context, Ticket: x.ticket,
-			OpId: put.OpId, Retried: put.Retried, Since: put.Since, AcceptCollections: true,
+			OpId: put.OpId, Retried: put.Retried, Since: put.Since,
 		}}
 	default:
 		q.Op = &api.SessionRequest_Put{Put: put}

@@ -46,10 +46,10 @@ func (w *world) startWatchers() {
 func (x *watcher) readTag(ctx context.Context, p *process) (tag uint64, err error) {
 	q := x.request
 	if !q.Prefix {
-		g, err := p.Service.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level, AcceptCollections: true})
+		g, err := p.Service.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level})
 		return api.WatchTag(q.Key, g.GetSiblings()), err
 	}
-	scan := &api.ScanRequest{Namespace: q.Namespace, Prefix: q.Key, AcceptCollections: true}
+	scan := &api.ScanRequest{Namespace: q.Namespace, Prefix: q.Key}
 	err = p.Service.Scan(scan, service.ScanStream(ctx, func(r *api.ScanResponse) error {
 		for _, e := range r.Entries {
 			tag += api.WatchTag(e.Key, e.Siblings)
