@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -29,9 +28,6 @@ const (
 	// clearScreen moves a terminal's cursor to the top left corner, and erases the screen.
 	clearScreen = "\x1b[H\x1b[2J"
 )
-
-// errDetectionOff describes a node of release 0.2.0. Later releases always detect hot keys.
-var errDetectionOff = errors.New("detection is off, because the setting hot-keys.detect is false")
 
 // topOptions holds the flags of kvctl top.
 type topOptions struct {
@@ -128,9 +124,6 @@ func (a *app) sampleTop(ctx context.Context, c *client.Client, o topOptions) (*t
 	reads, writes := hotKeys{}, hotKeys{}
 	var lastErr error
 	for i, m := range members {
-		if responses[i].GetDisabled() {
-			errs[i] = errDetectionOff
-		}
 		if errs[i] != nil {
 			r.Missing = append(r.Missing, missingNode{m.GetName(), client.SimplifyRPCError(errs[i]).Error()})
 			lastErr = wrapCallError("top", m.GetName(), errs[i])

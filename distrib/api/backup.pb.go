@@ -521,8 +521,6 @@ type ExportResponse struct {
 	Unavailable []string `protobuf:"bytes,3,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	// The value of after for the next call.
 	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
-	// A hash of the keys and versions of this page, including the omitted ones. kvctl 0.2.0 uses it.
-	Hash uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
 	// For each element of known, whether the page has omitted that record.
 	Unchanged []bool `protobuf:"varint,6,rep,packed,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// The IEEE CRC-32 of the keys of those records, which reveals a collision of fingerprints.
@@ -589,13 +587,6 @@ func (x *ExportResponse) GetAfter() []byte {
 	return nil
 }
 
-func (x *ExportResponse) GetHash() uint64 {
-	if x != nil {
-		return x.Hash
-	}
-	return 0
-}
-
 func (x *ExportResponse) GetUnchanged() []bool {
 	if x != nil {
 		return x.Unchanged
@@ -610,121 +601,6 @@ func (x *ExportResponse) GetUnchangedChecksum() uint32 {
 	return 0
 }
 
-type HashRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Inclusive bounds on the upper 64 bits of tokens.
-	First         uint64 `protobuf:"fixed64,2,opt,name=first,proto3" json:"first,omitempty"`
-	Last          uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HashRequest) Reset() {
-	*x = HashRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HashRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HashRequest) ProtoMessage() {}
-
-func (x *HashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HashRequest.ProtoReflect.Descriptor instead.
-func (*HashRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *HashRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *HashRequest) GetFirst() uint64 {
-	if x != nil {
-		return x.First
-	}
-	return 0
-}
-
-func (x *HashRequest) GetLast() uint64 {
-	if x != nil {
-		return x.Last
-	}
-	return 0
-}
-
-type HashResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Absent unless a majority of the replicas has answered, and all that have answered agree.
-	Hash *uint64 `protobuf:"fixed64,1,opt,name=hash,proto3,oneof" json:"hash,omitempty"`
-	// The names of the replicas that did not answer.
-	Unavailable   []string `protobuf:"bytes,2,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HashResponse) Reset() {
-	*x = HashResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HashResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HashResponse) ProtoMessage() {}
-
-func (x *HashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HashResponse.ProtoReflect.Descriptor instead.
-func (*HashResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *HashResponse) GetHash() uint64 {
-	if x != nil && x.Hash != nil {
-		return *x.Hash
-	}
-	return 0
-}
-
-func (x *HashResponse) GetUnavailable() []string {
-	if x != nil {
-		return x.Unavailable
-	}
-	return nil
-}
-
 type RecordRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -737,7 +613,7 @@ type RecordRequest struct {
 
 func (x *RecordRequest) Reset() {
 	*x = RecordRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[9]
+	mi := &file_cambium_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +625,7 @@ func (x *RecordRequest) String() string {
 func (*RecordRequest) ProtoMessage() {}
 
 func (x *RecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[9]
+	mi := &file_cambium_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +638,7 @@ func (x *RecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRequest.ProtoReflect.Descriptor instead.
 func (*RecordRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RecordRequest) GetClusterId() string {
@@ -794,7 +670,7 @@ type RecordResponse struct {
 
 func (x *RecordResponse) Reset() {
 	*x = RecordResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[10]
+	mi := &file_cambium_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +682,7 @@ func (x *RecordResponse) String() string {
 func (*RecordResponse) ProtoMessage() {}
 
 func (x *RecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[10]
+	mi := &file_cambium_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +695,7 @@ func (x *RecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordResponse.ProtoReflect.Descriptor instead.
 func (*RecordResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 type BeginRestoreRequest struct {
@@ -844,7 +720,7 @@ type BeginRestoreRequest struct {
 
 func (x *BeginRestoreRequest) Reset() {
 	*x = BeginRestoreRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[11]
+	mi := &file_cambium_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +732,7 @@ func (x *BeginRestoreRequest) String() string {
 func (*BeginRestoreRequest) ProtoMessage() {}
 
 func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[11]
+	mi := &file_cambium_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +745,7 @@ func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreRequest.ProtoReflect.Descriptor instead.
 func (*BeginRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BeginRestoreRequest) GetBackupId() string {
@@ -938,7 +814,7 @@ type BeginRestoreResponse struct {
 
 func (x *BeginRestoreResponse) Reset() {
 	*x = BeginRestoreResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[12]
+	mi := &file_cambium_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +826,7 @@ func (x *BeginRestoreResponse) String() string {
 func (*BeginRestoreResponse) ProtoMessage() {}
 
 func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[12]
+	mi := &file_cambium_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +839,7 @@ func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreResponse.ProtoReflect.Descriptor instead.
 func (*BeginRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BeginRestoreResponse) GetResumed() bool {
@@ -1006,7 +882,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[13]
+	mi := &file_cambium_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +894,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[13]
+	mi := &file_cambium_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +907,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ImportRequest) GetBackupId() string {
@@ -1063,7 +939,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[14]
+	mi := &file_cambium_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +951,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[14]
+	mi := &file_cambium_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +964,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 type AdvanceRestoreRequest struct {
@@ -1106,7 +982,7 @@ type AdvanceRestoreRequest struct {
 
 func (x *AdvanceRestoreRequest) Reset() {
 	*x = AdvanceRestoreRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[15]
+	mi := &file_cambium_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +994,7 @@ func (x *AdvanceRestoreRequest) String() string {
 func (*AdvanceRestoreRequest) ProtoMessage() {}
 
 func (x *AdvanceRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[15]
+	mi := &file_cambium_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1007,7 @@ func (x *AdvanceRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AdvanceRestoreRequest) GetBackupId() string {
@@ -1170,7 +1046,7 @@ type AdvanceRestoreResponse struct {
 
 func (x *AdvanceRestoreResponse) Reset() {
 	*x = AdvanceRestoreResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[16]
+	mi := &file_cambium_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1058,7 @@ func (x *AdvanceRestoreResponse) String() string {
 func (*AdvanceRestoreResponse) ProtoMessage() {}
 
 func (x *AdvanceRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[16]
+	mi := &file_cambium_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1071,7 @@ func (x *AdvanceRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRestoreResponse.ProtoReflect.Descriptor instead.
 func (*AdvanceRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 var File_cambium_v1_backup_proto protoreflect.FileDescriptor
@@ -1247,24 +1123,14 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\x04last\x18\x03 \x01(\x06R\x04last\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
 	"\x05known\x18\x05 \x03(\x06R\x05known\x12\x18\n" +
-	"\athrough\x18\x06 \x01(\fR\athrough\"\xf1\x01\n" +
+	"\athrough\x18\x06 \x01(\fR\athrough\"\xe3\x01\n" +
 	"\x0eExportResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12 \n" +
 	"\vunavailable\x18\x03 \x03(\tR\vunavailable\x12\x14\n" +
-	"\x05after\x18\x04 \x01(\fR\x05after\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\x06R\x04hash\x12\x1c\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\x12\x1c\n" +
 	"\tunchanged\x18\x06 \x03(\bR\tunchanged\x12-\n" +
-	"\x12unchanged_checksum\x18\a \x01(\aR\x11unchangedChecksum\"V\n" +
-	"\vHashRequest\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
-	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +
-	"\x04last\x18\x03 \x01(\x06R\x04last\"R\n" +
-	"\fHashResponse\x12\x17\n" +
-	"\x04hash\x18\x01 \x01(\x06H\x00R\x04hash\x88\x01\x01\x12 \n" +
-	"\vunavailable\x18\x02 \x03(\tR\vunavailableB\a\n" +
-	"\x05_hash\"f\n" +
+	"\x12unchanged_checksum\x18\a \x01(\aR\x11unchangedChecksumJ\x04\b\x05\x10\x06\"f\n" +
 	"\rRecordRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
@@ -1299,11 +1165,10 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12\x1d\n" +
 	"\n" +
 	"restore_id\x18\x04 \x01(\x04R\trestoreId\"\x18\n" +
-	"\x16AdvanceRestoreResponse2\xf6\x03\n" +
+	"\x16AdvanceRestoreResponse2\xbb\x03\n" +
 	"\x06Backup\x12B\n" +
 	"\aPrepare\x12\x1a.cambium.v1.PrepareRequest\x1a\x1b.cambium.v1.PrepareResponse\x12?\n" +
-	"\x06Export\x12\x19.cambium.v1.ExportRequest\x1a\x1a.cambium.v1.ExportResponse\x129\n" +
-	"\x04Hash\x12\x17.cambium.v1.HashRequest\x1a\x18.cambium.v1.HashResponse\x12?\n" +
+	"\x06Export\x12\x19.cambium.v1.ExportRequest\x1a\x1a.cambium.v1.ExportResponse\x12?\n" +
 	"\x06Record\x12\x19.cambium.v1.RecordRequest\x1a\x1a.cambium.v1.RecordResponse\x12Q\n" +
 	"\fBeginRestore\x12\x1f.cambium.v1.BeginRestoreRequest\x1a .cambium.v1.BeginRestoreResponse\x12?\n" +
 	"\x06Import\x12\x19.cambium.v1.ImportRequest\x1a\x1a.cambium.v1.ImportResponse\x12W\n" +
@@ -1321,7 +1186,7 @@ func file_cambium_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_backup_proto_rawDescData
 }
 
-var file_cambium_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cambium_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_cambium_v1_backup_proto_goTypes = []any{
 	(*BackupRecord)(nil),           // 0: cambium.v1.BackupRecord
 	(*BackupSibling)(nil),          // 1: cambium.v1.BackupSibling
@@ -1330,43 +1195,39 @@ var file_cambium_v1_backup_proto_goTypes = []any{
 	(*PrepareResponse)(nil),        // 4: cambium.v1.PrepareResponse
 	(*ExportRequest)(nil),          // 5: cambium.v1.ExportRequest
 	(*ExportResponse)(nil),         // 6: cambium.v1.ExportResponse
-	(*HashRequest)(nil),            // 7: cambium.v1.HashRequest
-	(*HashResponse)(nil),           // 8: cambium.v1.HashResponse
-	(*RecordRequest)(nil),          // 9: cambium.v1.RecordRequest
-	(*RecordResponse)(nil),         // 10: cambium.v1.RecordResponse
-	(*BeginRestoreRequest)(nil),    // 11: cambium.v1.BeginRestoreRequest
-	(*BeginRestoreResponse)(nil),   // 12: cambium.v1.BeginRestoreResponse
-	(*ImportRequest)(nil),          // 13: cambium.v1.ImportRequest
-	(*ImportResponse)(nil),         // 14: cambium.v1.ImportResponse
-	(*AdvanceRestoreRequest)(nil),  // 15: cambium.v1.AdvanceRestoreRequest
-	(*AdvanceRestoreResponse)(nil), // 16: cambium.v1.AdvanceRestoreResponse
-	(ValueType)(0),                 // 17: cambium.v1.ValueType
-	(*Namespace)(nil),              // 18: cambium.v1.Namespace
+	(*RecordRequest)(nil),          // 7: cambium.v1.RecordRequest
+	(*RecordResponse)(nil),         // 8: cambium.v1.RecordResponse
+	(*BeginRestoreRequest)(nil),    // 9: cambium.v1.BeginRestoreRequest
+	(*BeginRestoreResponse)(nil),   // 10: cambium.v1.BeginRestoreResponse
+	(*ImportRequest)(nil),          // 11: cambium.v1.ImportRequest
+	(*ImportResponse)(nil),         // 12: cambium.v1.ImportResponse
+	(*AdvanceRestoreRequest)(nil),  // 13: cambium.v1.AdvanceRestoreRequest
+	(*AdvanceRestoreResponse)(nil), // 14: cambium.v1.AdvanceRestoreResponse
+	(ValueType)(0),                 // 15: cambium.v1.ValueType
+	(*Namespace)(nil),              // 16: cambium.v1.Namespace
 }
 var file_cambium_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: cambium.v1.BackupRecord.siblings:type_name -> cambium.v1.BackupSibling
-	17, // 1: cambium.v1.BackupSibling.type:type_name -> cambium.v1.ValueType
+	15, // 1: cambium.v1.BackupSibling.type:type_name -> cambium.v1.ValueType
 	0,  // 2: cambium.v1.BackupChunk.records:type_name -> cambium.v1.BackupRecord
-	18, // 3: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
+	16, // 3: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
 	0,  // 4: cambium.v1.ExportResponse.records:type_name -> cambium.v1.BackupRecord
-	18, // 5: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
+	16, // 5: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
 	0,  // 6: cambium.v1.ImportRequest.records:type_name -> cambium.v1.BackupRecord
 	3,  // 7: cambium.v1.Backup.Prepare:input_type -> cambium.v1.PrepareRequest
 	5,  // 8: cambium.v1.Backup.Export:input_type -> cambium.v1.ExportRequest
-	7,  // 9: cambium.v1.Backup.Hash:input_type -> cambium.v1.HashRequest
-	9,  // 10: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
-	11, // 11: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
-	13, // 12: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
-	15, // 13: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
-	4,  // 14: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
-	6,  // 15: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
-	8,  // 16: cambium.v1.Backup.Hash:output_type -> cambium.v1.HashResponse
-	10, // 17: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
-	12, // 18: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
-	14, // 19: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
-	16, // 20: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
-	14, // [14:21] is the sub-list for method output_type
-	7,  // [7:14] is the sub-list for method input_type
+	7,  // 9: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
+	9,  // 10: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
+	11, // 11: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
+	13, // 12: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
+	4,  // 13: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
+	6,  // 14: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
+	8,  // 15: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
+	10, // 16: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
+	12, // 17: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
+	14, // 18: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
+	13, // [13:19] is the sub-list for method output_type
+	7,  // [7:13] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -1380,14 +1241,13 @@ func file_cambium_v1_backup_proto_init() {
 	file_cambium_v1_cluster_proto_init()
 	file_cambium_v1_kv_proto_init()
 	file_cambium_v1_backup_proto_msgTypes[4].OneofWrappers = []any{}
-	file_cambium_v1_backup_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_backup_proto_rawDesc), len(file_cambium_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,7 +23,6 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Backup_Prepare_FullMethodName        = "/cambium.v1.Backup/Prepare"
 	Backup_Export_FullMethodName         = "/cambium.v1.Backup/Export"
-	Backup_Hash_FullMethodName           = "/cambium.v1.Backup/Hash"
 	Backup_Record_FullMethodName         = "/cambium.v1.Backup/Record"
 	Backup_BeginRestore_FullMethodName   = "/cambium.v1.Backup/BeginRestore"
 	Backup_Import_FullMethodName         = "/cambium.v1.Backup/Import"
@@ -45,8 +44,6 @@ type BackupClient interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (*ExportResponse, error)
-	// Hash serves kvctl 0.2.0. Later nodes return no hash, so that the caller exports the range.
-	Hash(ctx context.Context, in *HashRequest, opts ...grpc.CallOption) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(ctx context.Context, in *RecordRequest, opts ...grpc.CallOption) (*RecordResponse, error)
 	// BeginRestore starts or resumes a restore. It fails with FAILED_PRECONDITION if the cluster has
@@ -81,16 +78,6 @@ func (c *backupClient) Export(ctx context.Context, in *ExportRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExportResponse)
 	err := c.cc.Invoke(ctx, Backup_Export_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *backupClient) Hash(ctx context.Context, in *HashRequest, opts ...grpc.CallOption) (*HashResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(HashResponse)
-	err := c.cc.Invoke(ctx, Backup_Hash_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -152,8 +139,6 @@ type BackupServer interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(context.Context, *ExportRequest) (*ExportResponse, error)
-	// Hash serves kvctl 0.2.0. Later nodes return no hash, so that the caller exports the range.
-	Hash(context.Context, *HashRequest) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(context.Context, *RecordRequest) (*RecordResponse, error)
 	// BeginRestore starts or resumes a restore. It fails with FAILED_PRECONDITION if the cluster has
@@ -179,9 +164,6 @@ func (UnimplementedBackupServer) Prepare(context.Context, *PrepareRequest) (*Pre
 }
 func (UnimplementedBackupServer) Export(context.Context, *ExportRequest) (*ExportResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Export not implemented")
-}
-func (UnimplementedBackupServer) Hash(context.Context, *HashRequest) (*HashResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Hash not implemented")
 }
 func (UnimplementedBackupServer) Record(context.Context, *RecordRequest) (*RecordResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Record not implemented")
@@ -248,24 +230,6 @@ func _Backup_Export_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BackupServer).Export(ctx, req.(*ExportRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Backup_Hash_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(HashRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(BackupServer).Hash(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Backup_Hash_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(BackupServer).Hash(ctx, req.(*HashRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -356,10 +320,6 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Export",
 			Handler:    _Backup_Export_Handler,
-		},
-		{
-			MethodName: "Hash",
-			Handler:    _Backup_Hash_Handler,
 		},
 		{
 			MethodName: "Record",

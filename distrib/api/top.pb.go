@@ -81,10 +81,8 @@ func (x *TopRequest) GetNamespace() string {
 type TopResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Both lists are in descending order of operations.
-	Reads  []*KeyTraffic `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
-	Writes []*KeyTraffic `protobuf:"bytes,2,rep,name=writes,proto3" json:"writes,omitempty"`
-	// The node runs release 0.2.0 with hot-keys.detect set to false, so the lists are empty.
-	Disabled      bool `protobuf:"varint,3,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	Reads         []*KeyTraffic `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
+	Writes        []*KeyTraffic `protobuf:"bytes,2,rep,name=writes,proto3" json:"writes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -131,13 +129,6 @@ func (x *TopResponse) GetWrites() []*KeyTraffic {
 		return x.Writes
 	}
 	return nil
-}
-
-func (x *TopResponse) GetDisabled() bool {
-	if x != nil {
-		return x.Disabled
-	}
-	return false
 }
 
 // KeyTraffic is an estimate from a sample of the requests, including rejected ones.
@@ -220,11 +211,10 @@ const file_cambium_v1_top_proto_rawDesc = "" +
 	"\n" +
 	"TopRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1c\n" +
-	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x87\x01\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"q\n" +
 	"\vTopResponse\x12,\n" +
 	"\x05reads\x18\x01 \x03(\v2\x16.cambium.v1.KeyTrafficR\x05reads\x12.\n" +
-	"\x06writes\x18\x02 \x03(\v2\x16.cambium.v1.KeyTrafficR\x06writes\x12\x1a\n" +
-	"\bdisabled\x18\x03 \x01(\bR\bdisabled\"\x9a\x01\n" +
+	"\x06writes\x18\x02 \x03(\v2\x16.cambium.v1.KeyTrafficR\x06writesJ\x04\b\x03\x10\x04\"\x9a\x01\n" +
 	"\n" +
 	"KeyTraffic\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +

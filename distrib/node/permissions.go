@@ -77,7 +77,6 @@ var permissions = map[string]permission{
 
 	api.Backup_Prepare_FullMethodName:        administer,
 	api.Backup_Export_FullMethodName:         transfer,
-	api.Backup_Hash_FullMethodName:           transfer,
 	api.Backup_Record_FullMethodName:         administer,
 	api.Backup_BeginRestore_FullMethodName:   administer,
 	api.Backup_Import_FullMethodName:         transfer,

@@ -161,10 +161,6 @@ type ReadReply struct {
 type RangeHashesRequest struct {
 	First, Last uint64
 	Count       int // 1 to MaxRangeHashes
-	// Settled means that the caller uses the hashes in place of a read. The node refuses the
-	// request while it is rebuilding. It also checks its registers; see RangeHash.Unlearned.
-	// Only nodes of 0.2.0 set it, for backups.
-	Settled bool
 	// Delegate, if not 0, is the owner that will repair the range in the caller's place. That node
 	// durably marks the range dirty, and no node returns hashes.
 	Delegate uint64
@@ -180,9 +176,6 @@ type RangeHash struct {
 	Keys        int
 	Bytes       int64  // total size of the keys and values of all versions
 	Hash        uint64 // the sum of RecordHash over the keys
-	// Unlearned means that the node has accepted a version that its records lack. It is set only if
-	// the request has Settled.
-	Unlearned bool
 }
 
 // MergePageRequest asks a node to merge records into its replica, in as few batches as possible.

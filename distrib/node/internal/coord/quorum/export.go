@@ -58,8 +58,6 @@ type ExportEntry struct {
 type ExportPage struct {
 	Entries []ExportEntry
 	Bytes   int // of their keys and values
-	// Hash is the sum of core.RecordHash over the keys of the page, including the omitted ones.
-	Hash uint64
 	// More means that the range continues at Next.
 	More bool
 	Next Cursor
@@ -99,7 +97,6 @@ func (c *Coordinator) Export(ctx context.Context, from Cursor, o ExportOptions) 
 	began := c.Clock.Now()
 	siblings := 0
 	err = c.scan(ctx, x.scanOptions, from, func(key []byte, r core.Record) error {
-		page.Hash += core.RecordHash(key, r)
 		if !x.scanOptions.selects(r) {
 			return nil
 		}

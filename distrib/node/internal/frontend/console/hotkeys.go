@@ -42,8 +42,6 @@ func (c *Console) getHotKeys(r *http.Request) (any, error) {
 	for _, a := range s.Answers {
 		if a.Error != "" {
 			report.Missing[a.Node] = a.Error
-		} else if a.Report.GetDisabled() {
-			report.Missing[a.Node] = "has hot-keys.detect turned off"
 		}
 		reads, writes = append(reads, a.Report.GetReads()...), append(writes, a.Report.GetWrites()...)
 	}

@@ -167,11 +167,6 @@ func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]
 	if r.Delegate != 0 {
 		return nil, h.AcceptDelegation(r)
 	}
-	if r.Settled {
-		if err := h.checkRebuilt(false, core.AcceptorRequired); err != nil {
-			return nil, err
-		}
-	}
 	return h.Data.RangeHashes(r)
 }
 

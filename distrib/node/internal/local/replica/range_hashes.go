@@ -6,7 +6,6 @@ import (
 	"math/bits"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
 
 // RangeHashes splits a token range into subranges and returns the key count, size and hash of the
@@ -22,12 +21,6 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 	add := func(token uint64, d rangeDigest) {
 		p := partOf(token)
 		p.Keys, p.Bytes, p.Hash = p.Keys+int(d.keys), p.Bytes+d.bytes, p.Hash+d.hash
-	}
-	// The registers come first, because a version may be learned at any time.
-	if q.Settled {
-		if err := r.scanUnlearned(q.First, q.Last, func(token uint64) { partOf(token).Unlearned = true }); err != nil {
-			return nil, err
-		}
 	}
 	var gaps [][2]uint64 // the first and last tokens of the ranges to scan
 	r.digests.each(q.First, q.Last, func(n *digestNode) {
@@ -50,23 +43,6 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 		}
 	}
 	return parts, nil
-}
-
-// scanUnlearned calls found for each register in a range that has a version that its record lacks.
-func (r *Replica) scanUnlearned(first, last uint64, found func(token uint64)) error {
-	return r.scanSeparate(first, last, func(token uint64, key, _ []byte, s *register.State) error {
-		unlearned, err := r.isUnlearned(key, s)
-		if unlearned {
-			found(token)
-		}
-		return err
-	})
-}
-
-// isUnlearned reports whether the register s of key has a version that the key's record lacks.
-func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
-	h, err := r.readVersions(key)
-	return hasUncovered(s.Value.Record, h.Record), err
 }
 
 // splitOnGrid splits the tokens first to last at the multiples of 2^shift. It chooses the finest

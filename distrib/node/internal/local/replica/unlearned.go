@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
@@ -69,4 +70,10 @@ func (r *Replica) addIfUnlearned(b *pageBuilder, key, encoded []byte) error {
 		return b.add(key, core.PageEntry{})
 	}
 	return b.skip(key, int64(len(encoded)))
+}
+
+// isUnlearned reports whether the register s of key has a version that the key's record lacks.
+func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
+	h, err := r.readVersions(key)
+	return hasUncovered(s.Value.Record, h.Record), err
 }

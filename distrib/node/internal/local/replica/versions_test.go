@@ -185,7 +185,7 @@ func TestVersionsNeedNoValue(t *testing.T) {
 		loadsNone(r.Keys(&core.KeysRequest{Last: math.MaxUint64, Content: content, Acceptor: core.AcceptorWanted, Limit: 9}))
 	}
 	loadsNone(mustStep(t, r, "decided", register.Request{Kind: register.Query, Ballot: ballot(1, 9), Digest: true}), nil)
-	loadsNone(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64, Settled: true}))
+	loadsNone(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
 	loadsNone(nil, r.overwrite([]byte("plain")))
 	pace := func(int) error { return nil }
 	loadsNone(nil, r.UpdateDigests(pace))

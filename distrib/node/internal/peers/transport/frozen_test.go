@@ -74,14 +74,21 @@ func addRecordSamples(s testenv.Samples) {
 	testenv.AddSample(s, "register", step, step.append(nil), decodeRegisterRequest)
 }
 
+// withUnusedFlag sets the last byte of a message, as the released samples do. Only requests from
+// nodes of 0.2.0 and their replies had that flag.
+func withUnusedFlag(b []byte) []byte {
+	b[len(b)-1]++
+	return b
+}
+
 func addPageSamples(s testenv.Samples) {
-	ranges := &core.RangeHashesRequest{First: 2, Last: 1 << 63, Count: 3, Settled: true}
-	testenv.AddSample(s, "hashes", ranges, (*rangeHashesRequest)(ranges).append(nil), decodeRangeHashes)
+	ranges := &core.RangeHashesRequest{First: 2, Last: 1 << 63, Count: 3}
+	testenv.AddSample(s, "hashes", ranges, withUnusedFlag((*rangeHashesRequest)(ranges).append(nil)), decodeRangeHashes)
 	delegated := &core.RangeHashesRequest{First: 2, Last: 1 << 63, Count: 1, Delegate: 300}
 	testenv.AddSample(s, "hashes/delegate", delegated, (*rangeHashesRequest)(delegated).append(nil), decodeRangeHashes)
 	// Replicas must also agree on the hash function.
-	hashes := []core.RangeHash{{First: 2, Last: 1 << 63, Keys: 3, Bytes: 400, Hash: core.RecordHash(frozenKey, frozenRecord), Unlearned: true}}
-	testenv.AddSample(s, "hashes reply", hashes, rangeHashesReply(hashes).append(nil), decodeRangeHashesReply)
+	hashes := []core.RangeHash{{First: 2, Last: 1 << 63, Keys: 3, Bytes: 400, Hash: core.RecordHash(frozenKey, frozenRecord)}}
+	testenv.AddSample(s, "hashes reply", hashes, withUnusedFlag(rangeHashesReply(hashes).append(nil)), decodeRangeHashesReply)
 	for name, r := range map[string]*core.KeysRequest{
 		"dots":      {Content: core.ListDots, Source: core.FromSalvage, First: 2, Last: 1 << 63, After: frozenKey, Limit: 3, Bytes: 400, MaxRecordBytes: 500},
 		"records":   {Content: core.ListRecords, Source: core.FromComplete, Range: &core.KeyRange{Start: []byte("a"), End: []byte("z"), Reverse: true}},

@@ -24,8 +24,8 @@ import (
 //	read         = flags:1 ‖ acceptor:1 ‖ hintFor ‖ max bytes ‖ key
 //	read reply   = flags:1 ‖ withheld ‖ status ‖ record or dots
 //	step         = key ‖ request
-//	hashes       = first:8 ‖ last:8 ‖ count ‖ settled:1
-//	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8 ‖ unlearned:1)..
+//	hashes       = first:8 ‖ last:8 ‖ count ‖ unused:1
+//	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8 ‖ unused:1)..
 //	keys         = content:1 ‖ source:1 ‖ acceptor:1 ‖ first:8 ‖ last:8 ‖ after ‖ limit ‖ bytes ‖
 //	               max record bytes ‖ prefix ‖ no namespace:1 ‖ has range:1 ‖ [range]
 //	range        = start ‖ end ‖ reverse:1
@@ -215,7 +215,7 @@ func (r *rangeHashesRequest) size() int { return bodyOverhead }
 func (r *rangeHashesRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
-	dst = appendBool(binary.AppendUvarint(dst, uint64(r.Count)), r.Settled)
+	dst = append(binary.AppendUvarint(dst, uint64(r.Count)), 0) // unused
 	if r.Delegate != 0 {
 		dst = binary.AppendUvarint(dst, r.Delegate)
 	}
@@ -224,7 +224,8 @@ func (r *rangeHashesRequest) append(dst []byte) []byte {
 
 func decodeRangeHashes(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
-	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint()), Settled: d.bool()}
+	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint())}
+	d.bool() // unused
 	if len(d.Rest) > 0 {
 		r.Delegate = d.Uvarint()
 		if r.Delegate == 0 {
@@ -246,7 +247,7 @@ func (r rangeHashesReply) append(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint64(dst, p.Last)
 		dst = binary.AppendUvarint(dst, uint64(p.Keys))
 		dst = binary.AppendUvarint(dst, uint64(p.Bytes))
-		dst = appendBool(binary.BigEndian.AppendUint64(dst, p.Hash), p.Unlearned)
+		dst = append(binary.BigEndian.AppendUint64(dst, p.Hash), 0) // unused
 	}
 	return dst
 }
@@ -255,9 +256,8 @@ func decodeRangeHashesReply(b []byte) ([]core.RangeHash, error) {
 	d := newDecoder(b)
 	hashes := make([]core.RangeHash, d.Count(8+8+1+1+8+1))
 	for i := range hashes {
-		hashes[i] = core.RangeHash{
-			First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64(), Unlearned: d.bool(),
-		}
+		hashes[i] = core.RangeHash{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64()}
+		d.bool() // unused
 	}
 	return hashes, d.end("range hashes reply")
 }

@@ -139,7 +139,7 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	}
 	s.Pacer.Yield(ctx, began, false)
 	s.throttle(ctx, page.Bytes)
-	r := &api.ExportResponse{Hash: page.Hash, Unavailable: s.namesOf(page.Missed)}
+	r := &api.ExportResponse{Unavailable: s.namesOf(page.Missed)}
 	omitted := map[uint64]bool{}
 	for _, k := range page.Entries {
 		if k.Record != nil {
@@ -157,11 +157,6 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 		r.Next, r.After = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, token.Hi), token.Lo), page.Next.After
 	}
 	return r, nil
-}
-
-// Hash implements api.BackupServer. Its empty response makes kvctl 0.2.0 export the range.
-func (s *Service) Hash(context.Context, *api.HashRequest) (*api.HashResponse, error) {
-	return &api.HashResponse{}, nil
 }
 
 func (s *Service) namesOf(nodes []uint64) (names []string) {
