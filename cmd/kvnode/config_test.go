@@ -88,25 +88,3 @@ func TestConfigCommands(t *testing.T) {
 	require.Contains(t, stderr, "kvnode: listen is 10.0.0.1:7800, which other machines can reach, but TLS is not configured")
 	require.NoDirExists(t, "d", "a rejected configuration must not create the directory")
 }
-
-func TestRemovedSettingsAreIgnoredWithWarning(t *testing.T) {
-	t.Chdir(t.TempDir())
-	show := []string{"config", "show", "--name=n1", "--dir=d"}
-	defaults, _, _ := kvnode(t, show...)
-	check := func(warning string, args ...string) {
-		t.Helper()
-		stdout, stderr, code := kvnode(t, append(show, args...)...)
-		require.Zero(t, code, stderr)
-		require.Equal(t, defaults, stdout)
-		require.Contains(t, stderr, warning)
-	}
-	require.NoError(t, os.WriteFile("c.yaml", []byte("hot-keys.detect: false\nengine:\n  adaptive-cache-prepopulation: false\n"), 0o600))
-	check("setting=hot-keys.detect source=c.yaml:1", "--config=c.yaml")
-	check("setting=engine.adaptive-cache-prepopulation source=c.yaml:3", "--config=c.yaml")
-	check("setting=hot-keys.detect source=--hot-keys-detect", "--hot-keys-detect")
-	t.Setenv("CAMBIUM_HOT_KEYS_DETECT", "false")
-	check("setting=hot-keys.detect source=CAMBIUM_HOT_KEYS_DETECT")
-
-	help, _, _ := kvnode(t, "start", "--help")
-	require.NotContains(t, help, "hot-keys-detect")
-}

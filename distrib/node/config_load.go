@@ -15,15 +15,12 @@ import (
 // AddFlags adds --config and one flag for each setting to f. Pass f to LoadConfig after parsing.
 func AddFlags(f *pflag.FlagSet) {
 	f.String("config", "", "YAML configuration file; flags and environment variables override it")
-	for _, s := range acceptedSettings {
+	for _, s := range settings {
 		flag := f.VarPF(&flagValue{setting: s}, s.flagName(), "", s.help)
 		flag.DefValue = s.defaultValue
 		if s.kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}
-	}
-	for _, s := range removedSettings {
-		f.Lookup(s.flagName()).Hidden = true
 	}
 }
 
@@ -81,7 +78,7 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 		}
 		values, problems = parseYAML(file, content)
 	}
-	for _, s := range acceptedSettings {
+	for _, s := range settings {
 		if text, ok := env[s.envName()]; ok {
 			values[s.key] = rawValue{text, s.envName()}
 		}
@@ -94,11 +91,6 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 		return Config{}, core.InvalidConfig(errors.Join(problems...))
 	}
 	c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: c.logLevel}))
-	for _, s := range removedSettings {
-		if v, ok := values[s.key]; ok {
-			c.Logger.Warn("ignoring a removed setting; delete it from the configuration", "setting", s.key, "source", v.origin)
-		}
-	}
 	return c, nil
 }
 

@@ -111,7 +111,7 @@ func scalarText(n ast.Node) (string, bool) {
 }
 
 func lookupSetting(key string) (setting, bool) {
-	for _, s := range acceptedSettings {
+	for _, s := range settings {
 		if s.key == key {
 			return s, true
 		}
@@ -121,7 +121,7 @@ func lookupSetting(key string) (setting, bool) {
 
 // isSettingGroup reports whether key has nested settings, as "tls" does.
 func isSettingGroup(key string) bool {
-	for _, s := range acceptedSettings {
+	for _, s := range settings {
 		if strings.HasPrefix(s.key, key+".") {
 			return true
 		}

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -157,19 +156,6 @@ var settings = []setting{
 	{"log.level", "string", "info", "minimum log level: debug, info, warn or error",
 		setLogLevel, func(c *Config) string { return strings.ToLower(c.logLevel.String()) }},
 }
-
-// removedSettings lists the settings that only earlier releases have. LoadConfig ignores them with
-// a warning, so that an upgraded node still starts.
-var removedSettings = []setting{
-	{key: "engine.adaptive-cache-prepopulation", kind: "bool", set: ignoreValue},
-	{key: "engine.huge-pages", kind: "bool", set: ignoreValue},
-	{key: "hot-keys.detect", kind: "bool", set: ignoreValue},
-}
-
-// acceptedSettings lists the settings that a file, the environment and the flags may contain.
-var acceptedSettings = slices.Concat(settings, removedSettings)
-
-func ignoreValue(*Config, string) error { return nil }
 
 // stringSetting returns a setting for a string field. check may be nil.
 func stringSetting(key, defaultValue, help string, field func(*Config) *string, check func(string) error) setting {
