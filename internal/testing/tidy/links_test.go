@@ -88,11 +88,13 @@ func TestLinkedHeadingsExist(t *testing.T) {
 	}
 }
 
+// TestDocumentLength limits the words on the hand-written pages. Only the output of programs is
+// exempt.
 func TestDocumentLength(t *testing.T) {
-	exempt := regexp.MustCompile(`docs/(results/|reference/(errors|kvctl|kvbench)\.md)`)
+	generated := regexp.MustCompile(`docs/(results/|cluster/consistency\.md|reference/(config|kvctl|kvbench)\.md)`)
 	texts, total, firstPath := documents(t), 0, 0
 	for name, text := range texts {
-		if !exempt.MatchString(filepath.ToSlash(name)) {
+		if !generated.MatchString(filepath.ToSlash(name)) {
 			total += len(strings.Fields(text))
 		}
 	}
