@@ -17,21 +17,9 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
-	"github.com/cambiumdb/cambium/cmd/kvctl/internal/backup"
+	"github.com/cambiumdb/cambium/cmd/internal/backup"
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
 )
-
-// openBackupStore returns the store at a location, which is a directory or s3://BUCKET/PREFIX.
-func openBackupStore(location, endpoint string) (backup.Store, error) {
-	switch scheme, rest, isURL := strings.Cut(location, "://"); {
-	case location == "", isURL && scheme != "s3", !isURL && strings.HasPrefix(location, "s3:"):
-		return nil, usagef("LOCATION is %q, want a directory or s3://BUCKET/PREFIX", location)
-	case isURL:
-		return openS3(rest, cmp.Or(endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL")))
-	case endpoint != "":
-		return nil, usagef("--s3-endpoint is set, but LOCATION is the directory %s; want s3://BUCKET/PREFIX", location)
-	}
-	return backup.Dir(location), nil
-}
 
 // s3Timeout limits one operation of an s3Store, including the library's retries.
 const s3Timeout = 5 * time.Minute
@@ -42,19 +30,18 @@ type s3Store struct {
 	bucket, prefix string
 }
 
-// openS3 returns the store at BUCKET/PREFIX. If endpoint is empty, the server is AWS.
+// openS3 returns the store at BUCKET/PREFIX. If endpoint is empty, the environment names the
+// server, which defaults to AWS. openS3 only checks its arguments, and sends no request.
 func openS3(location, endpoint string) (backup.Store, error) {
 	bucket, prefix, _ := strings.Cut(location, "/")
 	if err := s3utils.CheckValidBucketName(bucket); err != nil {
-		return nil, usagef("s3://%s: %w", location, err)
+		return nil, fmt.Errorf("s3://%s: %w", location, err)
 	}
 	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
-	if endpoint == "" {
-		endpoint = "https://s3.amazonaws.com"
-	}
+	endpoint = cmp.Or(endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	u, err := url.Parse(endpoint)
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || strings.Trim(u.Path, "/") != "" {
-		return nil, usagef("the S3 endpoint is %q, want a URL such as https://s3.example.com:9000", endpoint)
+		return nil, fmt.Errorf("the S3 endpoint is %q, want a URL such as https://s3.example.com:9000", endpoint)
 	}
 	if s3utils.IsAmazonEndpoint(*u) { // elsewhere, the search for an instance role only wastes time
 		providers = append(providers, &credentials.IAM{})
@@ -64,7 +51,7 @@ func openS3(location, endpoint string) (backup.Store, error) {
 		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
 	})
 	if err != nil {
-		return nil, usagef("S3 endpoint %s: %w", endpoint, err)
+		return nil, fmt.Errorf("S3 endpoint %s: %w", endpoint, err)
 	}
 	return &s3Store{c, bucket, strings.Trim(prefix, "/")}, nil
 }
@@ -83,10 +70,8 @@ func (s *s3Store) do(ctx context.Context, verb, name string, op func(ctx context
 	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
 		err = fs.ErrNotExist
 	}
-	return &statusError{
-		code: exitUnavailable, err: fmt.Errorf("%s %s/%s: %w", verb, s, name, err),
-		suggestion: "check that the bucket exists, and check --s3-endpoint, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-	}
+	return ctl.Unavailable(fmt.Errorf("%s %s/%s: %w", verb, s, name, err),
+		"check that the bucket exists, and check --s3-endpoint, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 }
 
 // Put implements backup.Store.

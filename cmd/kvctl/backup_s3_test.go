@@ -59,7 +59,7 @@ func TestS3(t *testing.T) {
 		t.Setenv(name, value)
 	}
 	url := startS3(t)
-	store, err := openBackupStore("s3://backups/other/", url)
+	store, err := openS3("backups/other/", url)
 	require.NoError(t, err)
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		made := store.(*s3Store).client.MakeBucket(ctx, "backups", minio.MakeBucketOptions{})

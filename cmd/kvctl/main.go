@@ -10,8 +10,8 @@
 // Results go to stdout. Errors, warnings and progress go to stderr. docs/reference/kvctl.md
 // describes the commands, output formats and exit codes.
 //
-// The command only parses arguments and formats results. Package engine accesses databases,
-// internal/tool/inspect describes their files, and distrib/client talks to clusters.
+// Package cmd/internal/ctl implements the commands. This package adds the importer and the S3
+// client.
 package main
 
 import (
@@ -19,12 +19,14 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
+	"github.com/cambiumdb/cambium/cmd/kvctl/internal/importer"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	a := &app{stdout: os.Stdout, stderr: os.Stderr}
-	code := a.run(ctx, os.Args[1:])
+	code := ctl.Run(ctx, os.Args[1:], ctl.Options{Stdout: os.Stdout, Stderr: os.Stderr, Import: importer.Import, OpenS3: openS3})
 	stop()
 	os.Exit(code)
 }

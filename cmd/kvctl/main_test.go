@@ -16,11 +16,19 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
+	"github.com/cambiumdb/cambium/cmd/kvctl/internal/importer"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
 var update = flag.Bool("update", false, "update the expected output in testdata/script")
+
+// The documented exit codes that the tests expect.
+const (
+	exitOK          = 0
+	exitInterrupted = 130
+)
 
 func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) != "kvctl" { // scripts run this binary as kvctl, with their own variables
@@ -130,7 +138,7 @@ func kvctl(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	errOut, err := os.Create(filepath.Join(dir, "stderr"))
 	require.NoError(t, err)
 	defer errOut.Close()
-	code = (&app{stdout: out, stderr: errOut}).run(context.Background(), args)
+	code = ctl.Run(context.Background(), args, ctl.Options{Stdout: out, Stderr: errOut, Import: importer.Import, OpenS3: openS3})
 	return readAll(t, out), readAll(t, errOut), code
 }
 
@@ -139,26 +147,6 @@ func readAll(t *testing.T, f *os.File) string {
 	b, err := os.ReadFile(f.Name())
 	require.NoError(t, err)
 	return string(bytes.Clone(b))
-}
-
-func TestWriteOutcome(t *testing.T) {
-	failed, closeErr := errors.New("write failed"), errors.New("close failed")
-	a := &app{db: "dir"}
-	code := func(err error) int {
-		if err == nil {
-			return exitOK
-		}
-		c, _ := a.classify(err)
-		return c
-	}
-	require.Equal(t, exitOK, code(joinCloseError(nil, nil)))
-	require.Equal(t, exitUnavailable, code(joinCloseError(failed, nil)), "after a successful Close, the write has definitely failed")
-	require.Equal(t, exitUnavailable, code(joinCloseError(nil, closeErr)))
-	require.Equal(t, exitUnknown, code(joinCloseError(failed, closeErr)))
-	require.ErrorContains(t, joinCloseError(failed, closeErr), "outcome UNKNOWN")
-	require.ErrorIs(t, joinCloseError(failed, closeErr), failed)
-	require.Equal(t, exitUsage, code(joinCloseError(engine.ErrInvalidArgument, closeErr)), "an invalid write never reaches the WAL")
-	require.Equal(t, failed, joinCloseError(failed, engine.ErrClosed))
 }
 
 func TestInterrupted(t *testing.T) {
@@ -170,12 +158,11 @@ func TestInterrupted(t *testing.T) {
 	defer errOut.Close()
 	file := filepath.Join(dir, "pairs.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte(`{"key":"a","value":"b"}`), 0o644))
-	a := &app{stdout: errOut, stderr: errOut}
-	require.Equal(t, exitInterrupted, a.run(ctx, []string{"db", "load", "--db", filepath.Join(dir, "db"), file}))
+	opts := ctl.Options{Stdout: errOut, Stderr: errOut}
+	require.Equal(t, exitInterrupted, ctl.Run(ctx, []string{"db", "load", "--db", filepath.Join(dir, "db"), file}, opts))
 	require.Contains(t, readAll(t, errOut), "interrupted")
 
-	a = &app{stdout: errOut, stderr: errOut}
-	require.Equal(t, exitInterrupted, a.run(ctx, []string{"backup", "restore", "--endpoint", "127.0.0.1:1", dir}))
+	require.Equal(t, exitInterrupted, ctl.Run(ctx, []string{"backup", "restore", "--endpoint", "127.0.0.1:1", dir}, opts))
 	require.Contains(t, readAll(t, errOut), "interrupted\n  try: the same command resumes the restore")
 }
 

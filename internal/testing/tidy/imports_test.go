@@ -151,16 +151,19 @@ var allowed = map[string][]string{
 	"adapters/raftstore": {"engine"},
 
 	// The commands.
-	"cmd/internal/install":      {},
-	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/tool/cli", "internal/base/vfs", "internal/base/zstd"},
-	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/tool/freeport", "internal/tool/proc"},
+	"cmd/internal/install":     {},
+	"cmd/internal/backup":      {"distrib", "distrib/api", "distrib/client", "internal/tool/cli", "internal/base/vfs", "internal/base/zstd"},
+	"cmd/kvnode/internal/demo": {"distrib", "distrib/api", "internal/tool/freeport", "internal/tool/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/tool/cli", "internal/base/corrupt", "internal/lsm/filename", "internal/lsm/manifest", "internal/lsm/record", "internal/base/vfs",
+		"cmd/internal/importspec",
 	},
-	"cmd/kvctl": {
+	"cmd/internal/importspec": {"internal/tool/cli"},
+	"cmd/kvctl":               {"cmd/internal/backup", "cmd/internal/ctl", "cmd/kvctl/internal/importer"},
+	"cmd/internal/ctl": {
 		"distrib", "distrib/api", "distrib/bulkdelete", "distrib/certs", "distrib/client", "distrib/collection", "engine", "internal/tool/cli",
 		"internal/tool/dataset", "internal/tool/inspect",
-		"cmd/kvctl/internal/backup", "cmd/kvctl/internal/importer",
+		"cmd/internal/backup", "cmd/internal/importspec",
 	},
 	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/tool/cli", "internal/base/sysinfo"},
 	"cmd/kvbench": {"engine", "internal/tool/cli", "perf", "perf/cluster"},

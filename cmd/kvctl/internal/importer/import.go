@@ -24,42 +24,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"time"
 
+	"github.com/cambiumdb/cambium/cmd/internal/importspec"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
-// Options configures Import. All fields are optional.
-type Options struct {
-	// Backup is the ID of a backup in a BackupEngine directory. 0 selects the latest.
-	Backup int
-	// AcceptForeignMerges is as in engine.Options.
-	AcceptForeignMerges bool
-	// Logger receives the log of the new database.
-	Logger *slog.Logger
-	// StartPhase is called at the start of the phases "check", "copy" and "verify". total is the
-	// number of items, or 0 if unknown. Import updates and finishes the bar, which may be nil.
-	StartPhase func(phase, unit string, total int64) *cli.Progress
-}
+// Options configures Import.
+type Options = importspec.Options
 
 // Result describes a completed import.
-type Result struct {
-	Source        string   `json:"source"`           // the engine that wrote the source
-	Backup        int      `json:"backup,omitempty"` // the ID of a BackupEngine backup
-	Families      []string `json:"families"`
-	Pairs         int64    `json:"pairs"`
-	Bytes         int64    `json:"bytes"`    // total size of the keys and values
-	Expiring      int64    `json:"expiring"` // pairs with a TTL
-	MaxKeyBytes   int      `json:"max_key_bytes"`
-	MaxValueBytes int      `json:"max_value_bytes"`
-	// Warnings describe data that was not carried over, and Options that the database needs.
-	Warnings []string `json:"warnings,omitempty"`
-	// MayBeIncomplete is true if the source shows signs of lost files or manifest records. The
-	// verification cannot detect such a loss, because it reads the source as the copy did.
-	MayBeIncomplete bool `json:"may_be_incomplete,omitempty"`
-}
+type Result = importspec.Result
 
 // job is the state of one import.
 type job struct {
@@ -263,7 +239,7 @@ func (j *job) verifyFamily(db *engine.DB, f family) error {
 		if !same {
 			return damagedf("the new database differs from the source at key %.64q", p.key)
 		}
-		j.result.count(p)
+		j.count(p)
 		it.Next()
 		return nil
 	})
@@ -276,7 +252,8 @@ func (j *job) verifyFamily(db *engine.DB, f family) error {
 	return it.Err()
 }
 
-func (r *Result) count(p pair) {
+func (j *job) count(p pair) {
+	r := &j.result
 	r.Pairs++
 	r.Bytes += int64(len(p.key) + len(p.value))
 	r.MaxKeyBytes, r.MaxValueBytes = max(r.MaxKeyBytes, len(p.key)), max(r.MaxValueBytes, len(p.value))

@@ -1,4 +1,4 @@
-// Package backup is a node's side of backups and restores. Its client, cmd/kvctl/internal/backup,
+// Package backup is a node's side of backups and restores. Its client, cmd/internal/backup,
 // explains which writes a backup contains. restore.go describes the steps of a restore.
 //
 // Package server fills in a Service, and package node registers it with gRPC. The code must follow
