@@ -21,8 +21,8 @@ func demoCommand() *cobra.Command {
 		Use:   "demo",
 		Short: "run a local cluster with an interactive shell, a script or a guided tour",
 		Long: `Starts each node as a separate process on a free loopback port, and stops the nodes
-on exit. In a terminal, the demo opens a shell that can read and write keys, kill
-nodes and partition the network; \help lists its commands. With --exec, it runs
+on exit. In a terminal, the demo opens a shell that runs kvctl's commands, kills
+nodes and partitions the network; \help lists its commands. With --exec, it runs
 the given shell statements. Outside a terminal, or with --tour, it runs a guided tour.
 The demo also prints the address of a web console, which can kill and partition nodes.
 

@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 //	interrupt SIGNAL kvnode ARGS...
 //		Run the command, signal it after its first output, and require exit code 130.
 //	transcript FILE
-//		Like cmp stdout FILE, but ignore the counters in version labels.
+//		Like cmp stdout FILE, but ignore the details that depend on timing.
 //	none
 //		Require that the script left no processes and no files in $TMPDIR.
 func TestScripts(t *testing.T) {
@@ -62,7 +62,7 @@ func TestScripts(t *testing.T) {
 				}
 			},
 			"transcript": func(ts *testscript.TestScript, _ bool, args []string) {
-				if got, want := ts.ReadFile("stdout"), ts.ReadFile(args[0]); demo.MaskCounters(got) != demo.MaskCounters(want) {
+				if got, want := ts.ReadFile("stdout"), ts.ReadFile(args[0]); demo.MaskTiming(got) != demo.MaskTiming(want) {
 					ts.Fatalf("stdout differs from %s, which is:\n%s", args[0], want)
 				}
 			},

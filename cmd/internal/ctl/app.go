@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -21,7 +22,7 @@ import (
 
 // app holds the state of one kvctl invocation.
 type app struct {
-	stdout, stderr *os.File
+	stdout, stderr io.Writer
 	importDB       ImportFunc
 	openS3         OpenS3Func
 
@@ -99,6 +100,23 @@ func (a *app) rootCommand() *cobra.Command {
 	_ = root.RegisterFlagCompletionFunc("output",
 		cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
+	if a.conn.node == "" {
+		root.AddCommand(a.fileCommands()...)
+	}
+	root.AddCommand(a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
+	keyCommands := []*cobra.Command{
+		a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineLoadCommand(),
+		a.onlineScanCommand(), a.watchCommand(), a.whereCommand(), a.resolveCommand(), a.counterCommand(),
+	}
+	for _, cmd := range keyCommands {
+		cmd.PersistentPreRun = func(*cobra.Command, []string) { a.conn.onKeys = true }
+	}
+	root.AddCommand(keyCommands...)
+	return root
+}
+
+// fileCommands returns the commands that read or write local files.
+func (a *app) fileCommands() []*cobra.Command {
 	db := a.group("db", "read and write a local database directory", "")
 	db.PersistentFlags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
@@ -110,17 +128,7 @@ func (a *app) rootCommand() *cobra.Command {
 	wal.AddCommand(a.walDumpCommand())
 	manifest := a.group("manifest", "inspect a manifest file", "")
 	manifest.AddCommand(a.manifestDumpCommand())
-	root.AddCommand(db, sst, wal, manifest, a.certCommand())
-	root.AddCommand(a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand(), a.clusterBackupCommand())
-	keyCommands := []*cobra.Command{
-		a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineLoadCommand(),
-		a.onlineScanCommand(), a.watchCommand(), a.whereCommand(), a.resolveCommand(), a.counterCommand(),
-	}
-	for _, cmd := range keyCommands {
-		cmd.PersistentPreRun = func(*cobra.Command, []string) { a.conn.onKeys = true }
-	}
-	root.AddCommand(keyCommands...)
-	return root
+	return []*cobra.Command{db, sst, wal, manifest, a.certCommand(), a.clusterBackupCommand()}
 }
 
 // group returns a command that only contains subcommands. Run on its own, it prints its help.

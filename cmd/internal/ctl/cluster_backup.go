@@ -329,7 +329,7 @@ const progressLineInterval = 5 * time.Second
 
 // backupProgress shows progress as a bar on a terminal, and otherwise as lines for a log.
 type backupProgress struct {
-	stderr *os.File
+	stderr io.Writer
 
 	mu       sync.Mutex // guards the fields below
 	last     backup.Progress

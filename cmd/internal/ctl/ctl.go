@@ -1,4 +1,4 @@
-// Package ctl implements the commands of kvctl.
+// Package ctl implements the commands of kvctl. The shell of kvnode demo runs them too.
 //
 //	code := ctl.Run(ctx, os.Args[1:], ctl.Options{Stdout: os.Stdout, Stderr: os.Stderr, ...})
 //
@@ -10,7 +10,7 @@ package ctl
 
 import (
 	"context"
-	"os"
+	"io"
 
 	"github.com/cambiumdb/cambium/cmd/internal/backup"
 	"github.com/cambiumdb/cambium/cmd/internal/importspec"
@@ -25,9 +25,15 @@ type OpenS3Func func(location, endpoint string) (backup.Store, error)
 
 // Options configures Run.
 type Options struct {
-	Stdout, Stderr *os.File
+	Stdout, Stderr io.Writer
 
-	// Import and OpenS3 need large libraries, so the program supplies them.
+	// Node, if set, replaces --endpoint with the IP address and port of a node without TLS. The
+	// commands on keys send all requests to that node, even if it is not a replica. Run then
+	// ignores the environment, and offers only the NodeCommands.
+	Node string
+
+	// Import and OpenS3 need large libraries, so the program supplies them. They may be nil
+	// if Node is set.
 	Import ImportFunc
 	OpenS3 OpenS3Func
 }
@@ -35,5 +41,15 @@ type Options struct {
 // Run executes one command line, without the program's name, and returns the exit code.
 func Run(ctx context.Context, args []string, o Options) int {
 	a := &app{stdout: o.Stdout, stderr: o.Stderr, importDB: o.Import, openS3: o.OpenS3}
+	a.conn.node = o.Node
 	return a.run(ctx, args)
+}
+
+// NodeCommands returns the names of the commands that are available with Options.Node.
+func NodeCommands() (names []string) {
+	a := &app{conn: connection{node: "any"}}
+	for _, cmd := range a.rootCommand().Commands() {
+		names = append(names, cmd.Name())
+	}
+	return names
 }

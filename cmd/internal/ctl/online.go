@@ -30,6 +30,7 @@ type connection struct {
 	ca, cert, key string
 	timeout       time.Duration
 
+	node       string          // Options.Node
 	security   *certs.Security // set by credentials; nil without TLS
 	flags      *pflag.FlagSet
 	onKeys     bool     // the command operates on keys, so CAMBIUM_NAMESPACE applies
@@ -53,6 +54,9 @@ func (c *connection) bind(f *pflag.FlagSet) {
 
 // credentials returns the TLS credentials, or nil if no TLS flag is set.
 func (c *connection) credentials() (credentials.TransportCredentials, error) {
+	if c.node != "" && c.onKeys {
+		return newSingleNode(c.node), nil
+	}
 	if c.ca == "" && c.cert == "" && c.key == "" {
 		return nil, nil
 	}
@@ -79,7 +83,9 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 
 // prepare reads the environment, and validates --endpoint and --timeout.
 func (c *connection) prepare() error {
-	if err := c.readEnvironment(); err != nil {
+	if c.node != "" {
+		c.endpoints = []string{c.node}
+	} else if err := c.readEnvironment(); err != nil {
 		return err
 	}
 	if len(c.endpoints) == 0 {

@@ -79,18 +79,13 @@ func TestReadmeBlocks(t *testing.T) {
 				t.Run(fmt.Sprintf("line%d", b.line), func(t *testing.T) {
 					got := b.run(t, top, work)
 					if b.want != "" {
-						require.Equal(t, demoCounter.ReplaceAllString(b.want, "$1"), demoCounter.ReplaceAllString(got, "$1"),
-							"%s:%d: output differs from the text block that follows",
-							doc, b.line)
+						require.Equal(t, b.want, got, "%s:%d: output differs from the text block that follows", doc, b.line)
 					}
 				})
 			}
 		})
 	}
 }
-
-// demoCounter matches the counter in a version label of kvnode demo, which depends on timing.
-var demoCounter = regexp.MustCompile(`(\[n\d+):\d+`)
 
 var usesTool = regexp.MustCompile(`(?m)^\s*(ldb|sst_dump|redis-cli|curl)\b`)
 

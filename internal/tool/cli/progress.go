@@ -37,10 +37,11 @@ type Progress struct {
 
 const progressWidth = 28
 
-// NewProgress starts a bar on f for total items. unit is the plural noun for an item, and a total
-// of 0 means unknown. The unit "bytes" is formatted with Bytes. NewProgress returns nil if f is not
+// NewProgress starts a bar on w for total items. unit is the plural noun for an item, and a total
+// of 0 means unknown. The unit "bytes" is formatted with Bytes. NewProgress returns nil if w is not
 // a terminal. The caller must call Finish.
-func NewProgress(f *os.File, label, unit string, total int64) *Progress {
+func NewProgress(w io.Writer, label, unit string, total int64) *Progress {
+	f, _ := w.(*os.File)
 	if f == nil || !IsTerminal(f) {
 		return nil
 	}

@@ -19,8 +19,7 @@ type Text struct {
 
 // NewText returns a Text that prints to w.
 func NewText(w io.Writer) *Text {
-	f, ok := w.(*os.File)
-	return &Text{w: w, color: ok && os.Getenv("NO_COLOR") == "" && cli.IsTerminal(f)}
+	return &Text{w: w, color: os.Getenv("NO_COLOR") == "" && cli.IsTerminal(w)}
 }
 
 const (

@@ -120,7 +120,7 @@ func (s *shell) hints(ctx context.Context, _ *statement) error {
 	case len(targets) == 0:
 		s.printf("no node holds any hints\n")
 	default:
-		s.printf("hints are waiting for %s\n", joinNames(targets))
+		s.printf("hints are waiting for %s\n", strings.Join(targets, ", "))
 	}
 	return nil
 }
@@ -158,7 +158,7 @@ func (s *shell) status(ctx context.Context, _ *statement) error {
 		if slices.Contains(targets, n.Name) {
 			hints = "yes"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", n.Name, n.State, network(list, n), orDash(joinNames(seen)), hints)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", n.Name, n.State, network(list, n), orDash(strings.Join(seen, ", ")), hints)
 	}
 	return w.Flush()
 }

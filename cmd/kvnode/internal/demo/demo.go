@@ -13,16 +13,12 @@
 // # The shell
 //
 // Semicolons or newlines separate statements. A # at the start of a word begins a comment. Words
-// are quoted as in a POSIX shell. Data commands are plain words (put, get), and cluster commands
-// start with a backslash (\kill). \help lists them all.
+// are quoted as in a POSIX shell. Plain words (put, get) are the commands of kvctl, which package
+// ctl runs in this process. The commands that control the nodes start with a backslash (\kill).
 //
-// The output of a statement does not depend on timing, so tests can compare whole transcripts. If
-// replicas race to respond, the shell prints only the facts that hold for every ordering. The
-// exception is the counters in version labels; see [MaskCounters].
-//
-// By default a statement goes to the first running node on the side of the partition that has the
-// most running nodes. With --at N it goes to node N and acts as a separate client with its own
-// causal contexts. One script can thus play clients on both sides of a partition.
+// By default a command of kvctl goes to the first running node on the side of the partition that
+// has the most running nodes. With --at N it goes to node N. One script can thus play clients on
+// both sides of a partition.
 //
 // # Exit codes
 //
@@ -39,13 +35,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
-// Exit codes, as listed in the package comment.
+// The exit codes of the shell's own commands.
 const (
 	exitOK          = 0
-	exitNotFound    = 1
 	exitUsage       = 2
 	exitUnavailable = 3
-	exitUnknown     = 4
 )
 
 // nodeInfo describes a node's process and its simulated network faults.

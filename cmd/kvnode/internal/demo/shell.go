@@ -9,10 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"github.com/cambiumdb/cambium/distrib/api"
-
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
@@ -24,39 +22,14 @@ type shell struct {
 	// requestTimeout limits each request, and waitTimeout limits each \wait.
 	requestTimeout, waitTimeout time.Duration
 
-	sessions    map[sessionKey]session
-	actorEpochs map[actorKey][]uint64 // in the order in which they were first displayed
-	names       map[uint64]string     // node names by ring ID; ID 0 stands for linearizable writes
-	replicas    int                   // replicas per key; 0 until loadRing has run
-	keys        []string              // written so far outside a namespace; \wait compares their replicas
-	hasOrdered  bool                  // whether orderedNamespace has been created
-}
-
-// sessionKey identifies one client's state for one key. client is the node given with --at, or 0
-// for the default client.
-type sessionKey struct {
-	client         int
-	namespace, key string
-}
-
-// session is one client's state for one key.
-type session struct {
-	context []byte  // causal context from the latest read or write
-	tag     uint64  // of the latest get, see api.WatchRequest
-	unknown writeOp // the latest write whose outcome is unknown
-}
-
-type actorKey struct {
-	key  string
-	node uint64
+	// kvctl is ctl.Run, except in tests.
+	kvctl func(ctx context.Context, args []string, o ctl.Options) int
+	keys  []string // written so far; \wait compares their replicas
 }
 
 // newShell returns a shell that controls nodes and prints to out.
 func newShell(nodes cluster, out io.Writer) *shell {
-	return &shell{
-		nodes: nodes, out: out, requestTimeout: 10 * time.Second, waitTimeout: 30 * time.Second,
-		sessions: map[sessionKey]session{}, actorEpochs: map[actorKey][]uint64{}, names: map[uint64]string{0: "register"},
-	}
+	return &shell{nodes: nodes, out: out, requestTimeout: 10 * time.Second, waitTimeout: 30 * time.Second, kvctl: ctl.Run}
 }
 
 // errQuit is returned by \quit to end the shell without an error.
@@ -65,7 +38,7 @@ var errQuit = errors.New("quit")
 // statementError is the failure of a statement, with its exit code.
 type statementError struct {
 	code  int
-	lines []string // a summary, then details and suggestions
+	lines []string // a summary, then details and suggestions; none if kvctl has printed them
 }
 
 func (p *statementError) Error() string { return strings.Join(p.lines, "\n") }
@@ -117,41 +90,43 @@ func (s *shell) run(ctx context.Context, st *statement) error {
 	if err := s.checkNodes(st); err != nil {
 		return err
 	}
-	if st.opts.namespace != "" && !s.hasOrdered {
-		if err := s.createOrdered(ctx, st); err != nil {
-			return err
-		}
-	}
 	return st.verb.run(s, ctx, st)
 }
 
-// orderedNamespace is the namespace of --ordered. The shell creates it on first use.
-const orderedNamespace = "ordered"
-
-func (s *shell) createOrdered(ctx context.Context, st *statement) error {
-	conn, err := s.connection(st)
+// runKvctl runs one of kvctl's commands against the statement's target node.
+func (s *shell) runKvctl(ctx context.Context, st *statement) error {
+	node, err := s.targetNode(st)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout)
-	defer cancel()
-	if _, err := api.NewClusterClient(conn).CreateNamespace(ctx, &api.Namespace{Name: orderedNamespace, Ordered: true}); err != nil {
-		return s.explain(st, err)
+	if key := writtenKey(st.args); key != "" && !slices.Contains(s.keys, key) {
+		s.keys = append(s.keys, key)
 	}
-	s.hasOrdered = true
+	args := append([]string{"--timeout=" + s.requestTimeout.String()}, st.args...)
+	if code := s.kvctl(ctx, args, ctl.Options{Stdout: s.out, Stderr: s.out, Node: s.nodes.List()[node-1].GRPC}); code != exitOK {
+		return &statementError{code: code}
+	}
 	return nil
+}
+
+// writtenKey returns the key of a put, del or cas if it precedes the flags, and "" otherwise.
+func writtenKey(args []string) string {
+	if len(args) < 2 || !slices.Contains([]string{"put", "del", "cas"}, args[0]) || strings.HasPrefix(args[1], "-") || len(args[1]) > distrib.MaxKeyBytes {
+		return ""
+	}
+	return args[1]
 }
 
 // checkNodes returns an error if the statement names a node that does not exist.
 func (s *shell) checkNodes(st *statement) error {
-	named := []int{st.opts.at}
-	for i, a := range st.args {
-		switch {
-		case st.verb.args[i] == "N", st.verb.args[i] == "[NODE]":
-			n, _ := parseNode(a)
+	named := []int{st.at}
+	for i, placeholder := range st.verb.args[:min(len(st.verb.args), len(st.args))] {
+		switch placeholder {
+		case "N", "[NODE]":
+			n, _ := parseNode(st.args[i])
 			named = append(named, n)
-		case st.verb.args[i] == "SIDES":
-			sides, _, _ := parseSides(a)
+		case "SIDES":
+			sides, _, _ := parseSides(st.args[i])
 			named = append(named, slices.Concat(sides...)...)
 		}
 	}
@@ -171,7 +146,7 @@ func (s *shell) name(node int) string { return s.nodes.List()[node-1].Name }
 // targetNode returns the node that should receive the statement's request.
 func (s *shell) targetNode(st *statement) (int, error) {
 	list := s.nodes.List()
-	if n := st.opts.at; n > 0 {
+	if n := st.at; n > 0 {
 		if list[n-1].State != proc.Running {
 			return 0, &statementError{exitUnavailable,
 				[]string{fmt.Sprintf("%s is not running (%s)", list[n-1].Name, list[n-1].State), `try: \start ` + fmt.Sprint(n)}}
@@ -201,44 +176,9 @@ func defaultNode(list []nodeInfo) (node int) {
 	return node
 }
 
-// connection returns the connection to the statement's target node.
-func (s *shell) connection(st *statement) (grpc.ClientConnInterface, error) {
-	n, err := s.targetNode(st)
-	if err != nil {
-		return nil, err
+func plural(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
 	}
-	return s.nodes.Conn(n)
-}
-
-// call sends a request to the statement's target node and converts any error with explain.
-func call[Q, A any](
-	s *shell, ctx context.Context, st *statement, method func(api.KVClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q,
-) (answer A, err error) {
-	conn, err := s.connection(st)
-	if err != nil {
-		return answer, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout)
-	defer cancel()
-	if err := s.loadRing(ctx, conn); err != nil {
-		return answer, s.explain(st, err)
-	}
-	answer, err = method(api.NewKVClient(conn), ctx, request)
-	if err != nil {
-		return answer, s.explain(st, err)
-	}
-	return answer, nil
-}
-
-// loadRing fetches the node names and the replication factor, unless they are already known.
-func (s *shell) loadRing(ctx context.Context, conn grpc.ClientConnInterface) error {
-	if s.replicas > 0 {
-		return nil
-	}
-	ring, err := api.NewClusterClient(conn).Ring(ctx, &api.RingRequest{})
-	for _, m := range ring.GetMembers() {
-		s.names[m.GetId()] = m.GetName()
-	}
-	s.replicas = min(int(ring.GetReplicas()), len(ring.GetMembers()))
-	return err
+	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"testing"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 //
 //   - "new [nodes=N]" creates a fake cluster, of three nodes by default.
 //   - "dirty" makes n1 report ranges that await repair.
-//   - "lose request" and "lose reply" make the next write time out.
+//   - "diverge" makes n2 disagree with the other nodes about every key.
 //   - "run [keep-going]" executes its input as --exec does.
 func TestShell(t *testing.T) {
 	datadriven.Walk(t, "testdata/shell", func(t *testing.T, path string) {
@@ -31,15 +32,16 @@ func TestShell(t *testing.T) {
 				count := 3
 				d.MaybeScanArgs(t, "nodes", &count)
 				nodes = newFake(t, count)
-				sh = newShell(nodes, &out)
+				sh = nodes.shell(&out)
 				sh.web = "http://127.0.0.1:8000"
 				return ""
 			case "dirty":
 				nodes.nodes[0].dirty = 2
 				sh.waitTimeout = time.Second // no \wait can succeed now
 				return ""
-			case "lose":
-				nodes.lostRequest, nodes.lostReply = d.HasArg("request"), d.HasArg("reply")
+			case "diverge":
+				nodes.nodes[1].version = "other"
+				sh.waitTimeout = time.Second
 				return ""
 			case "run":
 				code, err := sh.exec(context.Background(), d.Input, d.HasArg("keep-going"))
@@ -63,7 +65,7 @@ func TestInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	nodes := newFake(t, 3)
 	nodes.nodes[0].dirty = 1
-	sh := newShell(nodes, &out)
+	sh := nodes.shell(&out)
 	time.AfterFunc(100*time.Millisecond, cancel)
 	code, err := sh.exec(ctx, `\wait; put a 1`, true)
 	require.ErrorIs(t, err, context.Canceled)
@@ -71,30 +73,16 @@ func TestInterrupted(t *testing.T) {
 	require.NotContains(t, out.String(), "put")
 }
 
-// The tour passes against the fake cluster, and fails if a step prints unexpected output.
-func TestTour(t *testing.T) {
-	var out bytes.Buffer
-	sh := newShell(newFake(t, tourNodes), &out)
-	code, err := sh.tour(context.Background())
-	require.NoError(t, err, out.String())
-	require.Equal(t, exitOK, code)
-	require.Contains(t, out.String(), "> put color red\nok: at least 2 nodes have it\n")
-
-	// A second tour finds the room taken, so its output differs.
-	code, err = sh.tour(context.Background())
-	require.EqualError(t, err, "step 3 of the tour failed")
+// The tour fails if a step prints unexpected output. The tests of kvnode run it on real nodes.
+func TestTourChecksOutput(t *testing.T) {
+	code, err := newFake(t, tourNodes).shell(io.Discard).tour(context.Background())
+	require.EqualError(t, err, "step 1 of the tour failed")
 	require.Equal(t, exitUnavailable, code)
 }
 
-func TestFormatCounters(t *testing.T) {
-	for want, ranges := range map[string][]counterRange{
-		"3":       {{3, 3}, {1, 2}},
-		"2+4":     {{4, 4}, {1, 2}},
-		"+4-6":    {{5, 5}, {4, 4}, {6, 6}},
-		"1+3-5+9": {{9, 9}, {1, 1}, {3, 5}},
-	} {
-		require.Equal(t, want, formatCounters(ranges))
-	}
+func TestMaskTiming(t *testing.T) {
+	require.Equal(t, "value a\tdot 2.…\nput \"k\": …; outcome UNKNOWN\nget \"k\": not found\n", MaskTiming(
+		"value a\tdot 2.43:1\tpast {1.88:2}\nput \"k\": 1 acked in 2s; outcome UNKNOWN\n  try: kvctl get k\nget \"k\": not found\n"))
 }
 
 func TestComplete(t *testing.T) {

@@ -6,13 +6,17 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"strings"
 
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
+
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
 )
 
-// interact reads and runs statements from a terminal until \quit, Ctrl-D, Ctrl-C or the end of ctx.
+// interact reads and runs statements from a terminal until \quit, Ctrl-D, Ctrl-C at the prompt
+// or the end of ctx. While a statement runs, Ctrl-C interrupts only that line.
 func (s *shell) interact(ctx context.Context, in *os.File) error {
 	wake, waker, err := os.Pipe()
 	if err != nil {
@@ -20,6 +24,9 @@ func (s *shell) interact(ctx context.Context, in *os.File) error {
 	}
 	defer wake.Close()
 	defer context.AfterFunc(ctx, func() { _ = waker.Close() })()
+	// Take SIGINT over from the program, which would stop the cluster.
+	signal.Reset(os.Interrupt)
+	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 	lines := term.NewTerminal(struct {
 		io.Reader
 		io.Writer
@@ -34,17 +41,28 @@ func (s *shell) interact(ctx context.Context, in *os.File) error {
 		if err != nil {
 			return err
 		}
-		list, err := parse(line)
-		if err != nil {
-			s.printf("%s\n", err)
-		}
-		for i := range list {
-			if _, quit := s.execStatement(ctx, &list[i]); quit {
-				return nil
-			}
+		if quit := s.execLine(ctx, line); quit {
+			return nil
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// execLine runs the statements of one line, until SIGINT interrupts them.
+func (s *shell) execLine(ctx context.Context, line string) (quit bool) {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt)
+	defer stop()
+	list, err := parse(line)
+	if err != nil {
+		s.printf("%s\n", err)
+	}
+	for i := 0; i < len(list) && !quit && ctx.Err() == nil; i++ {
+		_, quit = s.execStatement(ctx, &list[i])
+	}
+	if ctx.Err() != nil {
+		s.printf("\n") // after the ^C that the terminal has echoed
+	}
+	return quit
 }
 
 // readLine reads one line with editing. The terminal is in raw mode only during the call, so output
@@ -71,15 +89,19 @@ func complete(line string, pos int, key rune) (string, int, bool) {
 	start += len(line[start:pos]) - len(strings.TrimLeft(line[start:pos], " "))
 	var found string
 	n := 0
+	names := ctl.NodeCommands()
 	for _, v := range verbs {
-		if !strings.HasPrefix(v.name, line[start:pos]) {
+		names = append(names, v.name)
+	}
+	for _, name := range names {
+		if !strings.HasPrefix(name, line[start:pos]) {
 			continue
 		}
 		n++
 		if n == 1 {
-			found = v.name + " "
+			found = name + " "
 		}
-		for !strings.HasPrefix(v.name+" ", found) {
+		for !strings.HasPrefix(name+" ", found) {
 			found = found[:len(found)-1]
 		}
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/cambiumdb/cambium/cmd/internal/ctl"
 )
 
 // openTerminal returns both ends of a new pseudo-terminal.
@@ -67,17 +69,17 @@ func runTyped(t *testing.T, keys ...string) (seen string, err error) {
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	err = newShell(newFake(t, 3), terminal).interact(ctx, terminal)
+	err = newFake(t, 3).shell(terminal).interact(ctx, terminal)
 	require.NoError(t, terminal.Close())
 	wg.Wait()
 	return out.String(), err
 }
 
 func TestTypedStatements(t *testing.T) {
-	seen, err := runTyped(t, "put a 1; get a\r", "put b\r", "\\ki\t2\r", "\x1b[A\r", "\x04")
+	seen, err := runTyped(t, "put a 1; get a\r", "\\kill\r", "\\ki\t2\r", "\x1b[A\r", "\x04")
 	require.NoError(t, err)
-	require.Contains(t, seen, "ok: at least 2 nodes have it\na = 1  [n1:1]\n> ")
-	require.Contains(t, seen, "missing argument V")
+	require.Contains(t, seen, `n1 runs ["put" "a" "1"]`+"\n"+`n1 runs ["get" "a"]`+"\n> ")
+	require.Contains(t, seen, "missing argument N")
 	require.Contains(t, seen, "n2 is killed\n> ")
 	require.True(t, strings.HasSuffix(seen, "failed: n2 is killed\n> \n"), "the up arrow should recall the last statement: %q", seen)
 
@@ -94,7 +96,7 @@ func TestInterruptedTerminal(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	terminal, _ := openTerminal(t)
-	sh := newShell(newFake(t, 3), terminal)
+	sh := newFake(t, 3).shell(terminal)
 	require.ErrorIs(t, sh.interact(ctx, terminal), context.Canceled)
 
 	ctx, cancel = context.WithCancel(context.Background())
@@ -102,4 +104,17 @@ func TestInterruptedTerminal(t *testing.T) {
 	go func() { done <- sh.interact(ctx, terminal) }()
 	cancel()
 	require.ErrorIs(t, <-done, context.Canceled)
+}
+
+// SIGINT ends a command that runs until it is interrupted, and skips the rest of its line.
+func TestInterruptedLine(t *testing.T) {
+	var out bytes.Buffer
+	sh := newShell(newFake(t, 3), &out)
+	sh.kvctl = func(ctx context.Context, _ []string, _ ctl.Options) int {
+		require.NoError(t, unix.Kill(os.Getpid(), unix.SIGINT))
+		<-ctx.Done()
+		return exitOK
+	}
+	require.False(t, sh.execLine(t.Context(), `watch a; \quit`))
+	require.True(t, sh.execLine(t.Context(), `\quit`))
 }

@@ -17,32 +17,33 @@ type tourStep struct{ text, script, want string }
 const tourIntro = `
 Welcome to Cambium, a replicated key-value store. This short tour stores a few values, then splits
 the network and crashes a node to show how the cluster copes. Everything below is happening live.
-Lines that start with > are commands that you can also type in the demo's shell.
+Lines that start with > are commands that you can also type in the demo's shell. Those without a
+backslash are the commands of kvctl, which you would also use with a real cluster.
 `
 
 var tourSteps = []tourStep{
 	{`Write and read. Each key is copied to three nodes, called its replicas. There is no leader,
     so any node can take any request. By default a write or a read succeeds once two of the three
-    replicas have responded. Here we write through node n1 and read through n2 (--at 2).`,
+    replicas have responded. Here we write through node n1 and read through n2 (--at 2).
+    A write prints nothing if it succeeds.`,
 		`where color; put color red; get color --at 2`,
-		`color is stored on n3, n2, n1
-ok: at least 2 nodes have it
-color = red  [n1:1]
+		`token      70dda5dfb8053dc6
+owners     n3 n2 n1
+fallbacks  -
+red
 `},
-	{`Overwrite. A put replaces the key's value, so blue replaces red. The label [n1:2] is the new
-    version: the second write of this key that went through n1.`,
+	{`Overwrite. A put replaces the key's value, so blue replaces red.`,
 		`put color blue; get color`,
-		`ok: at least 2 nodes have it
-color = blue  [n1:2]
+		`blue
 `},
 	{`Pick one winner. Ada and Bob both want the last hotel room. Compare-and-swap (cas) writes only
     if a condition holds, here that the key does not exist yet. It is linearizable: a majority of
     the replicas agree on a single order of operations, so only one of the two can succeed.
     Finally, \wait lets the third replica catch up.`,
 		`cas room Ada --absent; cas room Bob --absent; get room --at 2 --consistency linearizable; \wait`,
-		`ok: swapped
-conflict: room = Ada  [register:1]
-room = Ada  [register:1]
+		`cas "room": condition failed: the current value is "Ada"
+  try: kvctl get room --consistency linearizable
+Ada
 the nodes are in sync
 `},
 	{`Split the network. Now n1 is cut off from n2 and n3. One client on each side reads the color.
@@ -50,48 +51,43 @@ the nodes are in sync
 		`\partition 1|2,3; \wait down 1; get color --at 1 --consistency one; get color --at 2`,
 		`network partitioned: n1 | n2, n3
 n1 and the other side see each other as down
-color = blue  [n1:2]
-color = blue  [n1:2]
+blue
+blue
 `},
 	{`Write on both sides. The store stays available: each client replaces blue with a new color,
     and both writes succeed. Neither side knows about the other's write yet.`,
 		`put color green --at 1 --consistency one; put color yellow --at 2`,
-		`ok: at least 1 node has it
-ok: at least 2 nodes have it
-`},
+		``},
 	{`Compare-and-swap is stricter, because it needs a majority. Ada's room cannot go to Eve on
     isolated n1, but it can go to Grace on the larger side. n1 still answers ordinary reads, with
     a value that is now out of date.`,
 		`cas room Eve --old Ada --at 1; cas room Grace --old Ada --at 2; get room --at 1 --consistency one`,
-		`failed: not enough nodes answered
-  n2, n3 did not answer; n1 reachable
-ok: swapped
-room = Ada  [register:1]
+		`compare and swap "room": …; outcome FAILED
+  try: kvctl cluster status
+Ada
 `},
 	{`Heal the network. The nodes exchange the writes they missed. Green and yellow conflict, since
     neither side had seen the other's write. Cambium does not silently drop one: it keeps both,
-    as "siblings". The room, by contrast, has just one guest.`,
+    as "siblings". Each has a "dot", which identifies its write.
+    The room, by contrast, has just one guest.`,
 		`\heal; \wait; get color; get room --at 1 --consistency linearizable`,
 		`network healed: all nodes can reach each other
 the nodes are in sync
-color has 2 conflicting values (siblings):
-  green  [n1:3]
-  yellow  [n1:2 n2:1]
-room = Grace  [register:2]
+value green	dot 1.…
+value yellow	dot 2.…
+the key has 2 siblings (concurrent values); the next kvctl put or del replaces them all
+Grace
 `},
 	{`Resolve the conflict. Your application decides how to combine siblings. The next write
     replaces both.`,
 		`put color purple; get color`,
-		`ok: at least 2 nodes have it
-color = purple  [n1:4]
+		`purple
 `},
 	{`Crash a node. We kill n3 with kill -9. Reads and writes keep working, because two of the
     three replicas are enough.`,
 		`\kill 3; put fruit apple; put color orange; get fruit`,
 		`n3 is killed
-ok: at least 2 nodes have it
-ok: at least 2 nodes have it
-fruit = apple  [n1:1]
+apple
 `},
 	{`Save the missed writes. While n3 is down, the other nodes set aside the writes that were meant
     for it. These saved writes are called hints.`,
@@ -105,8 +101,8 @@ hints are waiting for n3
 		`n3 is running
 the nodes are in sync
 no node holds any hints
-fruit = apple  [n1:1]
-color = orange  [n1:5]
+apple
+orange
 `},
 	{`Back to normal. All three nodes are up, and every key has its latest value.`,
 		`\status; scan`,
@@ -114,25 +110,17 @@ color = orange  [n1:5]
 n1    running  ok       up                -
 n2    running  ok       up                -
 n3    running  ok       up                -
-color = orange  [n1:5]
-fruit = apple  [n1:1]
-room = Grace  [register:2]
-3 keys
+note: this scan reads the whole cluster, in hash order; kvctl scan --help explains ordered partitions
+color	orange
+fruit	apple
+room	Grace
 `},
 	{`List keys in order. That scan read the whole cluster. An ordered namespace stores all keys that
     start with ada/ on the same replicas, so listing them is cheap and the result is sorted.`,
-		`put ada/2 lamp --ordered --at 1; put ada/1 book --ordered --at 1; scan ada/ --ordered --at 1`,
-		`ok: at least 2 nodes have it
-ok: at least 2 nodes have it
-ada/1 = book  [n1:1]
-ada/2 = lamp  [n1:1]
-2 keys
-`},
-	{`Wait for a change. The client on n3 last read apple. A watch waits until the key differs from
-    that, so it cannot miss a write that came just before it.`,
-		`put fruit pear; watch fruit --at 3`,
-		`ok: at least 2 nodes have it
-fruit = pear  [n1:2]
+		`namespace create shop --ordered; put ada/2 lamp --namespace shop; put ada/1 book --namespace shop; scan --prefix ada/ --namespace shop`,
+		`shop	resolver none	promote on-demand	ordered
+ada/1	book
+ada/2	lamp
 `},
 }
 
@@ -154,7 +142,7 @@ func (s *shell) tour(ctx context.Context) (code int, err error) {
 		switch {
 		case ctx.Err() != nil:
 			return exitUnavailable, context.Cause(ctx)
-		case MaskCounters(printed) != MaskCounters(step.want):
+		case MaskTiming(printed) != MaskTiming(step.want):
 			s.printf("\nThis step printed something unexpected. The expected output was:\n\n%s\n", step.want)
 			return exitUnavailable, fmt.Errorf("step %d of the tour failed", i+1)
 		}
@@ -163,11 +151,16 @@ func (s *shell) tour(ctx context.Context) (code int, err error) {
 	return exitOK, nil
 }
 
-var nodeCounter = regexp.MustCompile(`\b(n\d+)(\.\d+)?:[\d+-]+`)
+var (
+	siblingVersion = regexp.MustCompile(`(\tdot \d+\.).*`)
+	failureDetails = regexp.MustCompile(`(?m)^([a-z ]+ "[^"]*": ).*(; outcome [A-Z]+)(\n  try: .*)?`)
+)
 
-// MaskCounters removes the counters from the version labels in a transcript. They depend on timing,
-// because a reservation that fails or is hedged uses up a counter.
-func MaskCounters(transcript string) string { return nodeCounter.ReplaceAllString(transcript, "$1") }
+// MaskTiming removes the parts of a transcript that depend on timing. A sibling keeps its value and
+// the node that wrote it, and a failed request keeps its operation, key and outcome.
+func MaskTiming(transcript string) string {
+	return failureDetails.ReplaceAllString(siblingVersion.ReplaceAllString(transcript, "$1…"), "$1…$2")
+}
 
 // recorder is a writer that keeps a copy of its output.
 type recorder struct {

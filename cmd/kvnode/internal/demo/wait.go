@@ -205,7 +205,7 @@ func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error)
 			}
 			side := list[node-1].Side
 			if have, there := first[side]; there && have != versions {
-				missing = append(missing, fmt.Sprintf("%s disagrees with other replicas about %s", list[node-1].Name, quote(key)))
+				missing = append(missing, fmt.Sprintf("%s disagrees with other replicas about %q", list[node-1].Name, key))
 			} else {
 				first[side] = versions
 			}
