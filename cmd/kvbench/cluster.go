@@ -21,17 +21,9 @@ operation outcomes, stale or missing reads, and CPU time per operation. --start
 runs local nodes in a temporary directory, using the kvnode binary in the same
 directory as kvbench.
 
---scenario mission measures p99 latency with more data than memory. It starts
-three nodes with 256 MiB each, and writes a million values of 1,000 bytes. It then
-sends 1,000 operations per second and node, 80 % of them gets: to a healthy cluster,
-while a node is killed, paused, restarted and rebuilt, and at level linearizable. It
-also sends twice as much as the cluster can serve. It takes about 20 minutes and
-5 GB of disk, and writes a chart to mission.svg. --phases selects some of its steps.
-
---scenario upkeep measures the bytes that three nodes read, write and send for a
-restart, missed writes, a corrupt block, a rebuild, a join, backups and a restore.
-It runs these events under a checked load, with 250,000 and with a million keys. It
-takes about 30 minutes and 7 GB of disk, and writes a chart to upkeep.svg.
+--scenario mission measures p99 latency during faults and under overload, and
+--scenario upkeep measures the cost of routine events. kvbench help mission and
+kvbench help upkeep describe them. kvbench help outcomes explains the report.
 
 With --rate half, each phase first runs as fast as possible. It then runs in an
 open loop at half that rate, with latency measured from the scheduled start.
@@ -42,11 +34,20 @@ restored, and the report shows how long the replicas took to converge and whethe
 any acknowledged write was lost.
 
 --hot-key puts half of all requests on one key, for gets, plain puts and linearizable
-puts. It compares the other keys with the same load spread evenly.
+puts. The p99 of the other keys should be less than twice that of the same load
+spread evenly. An error on any other key fails the run.
 
---peer also measures etcd, NATS KV or Redis, with as many servers as there are nodes.
-For Redis, n1 is the primary, the others are replicas, and a put is SET followed by
-WAIT 1. Run "make peers" first.`,
+After the phases plain-put and shared-put, kvbench puts each key once more. Unless
+--consistency is one, the run fails if a key then has any other value. plain-put
+should reach 0.8 times the throughput of put.
+
+With several sizes in --start, the last table compares them, and --json writes one
+document for each. All processes share one machine, so throughput does not grow with
+the size. --zone-delay applies to replication, Paxos and repair, but not to clients,
+gossip or etcd.
+
+--peer also measures etcd, NATS KV or Redis. kvbench help systems compares their
+guarantees and lists the targets.`,
 		Example: "  kvbench cluster --scenario mission\n" +
 			"  kvbench cluster --scenario upkeep --keys 500000 --phases restart,rebuild\n" +
 			"  kvbench cluster --start 3 --peer etcd,nats,redis --runs 3\n" +

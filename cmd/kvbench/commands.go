@@ -44,12 +44,14 @@ Exit codes
 	root.Flags().Bool("version", false, "print the version and exit")
 	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scorecardCommand(parsed),
 		growthCommand(parsed), spaceCommand(parsed), clusterCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
+	root.AddCommand(helpTopics()...)
 	return root
 }
 
 // outputFlags defines the flags for the working directory and the report files.
 func outputFlags(f *pflag.FlagSet, c *perf.Command) {
-	f.StringVar(&c.Dir, "dir", c.Dir, "working directory, kept afterwards (default: a temporary directory that is removed)")
+	f.StringVar(&c.Dir, "dir", c.Dir,
+		"working directory, which must be empty or come from an earlier run, and is kept (default: a temporary directory that is removed)")
 	f.StringVar(&c.JSON, "json", c.JSON, "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")
 	f.StringVar(&c.HTML, "html", c.HTML, "write a self-contained HTML report with charts to this file")
 	f.StringVar(&c.Markdown, "markdown", c.Markdown, "write the result tables to this Markdown file, as the section named by --title")
@@ -128,7 +130,9 @@ func ycsbCommand(parsed *bool) *cobra.Command {
 			formatHelp(perf.YCSBHelp()) + `
 
 Zipfian means YCSB's scrambled zipfian distribution with a constant of 0.99. Every
-engine runs the same operations, and the report prints a hash of them.`,
+engine runs the same operations, and the report prints a hash of them. Unlike YCSB,
+kvbench puts exactly one insert in every 20 operations of D and E, so that the
+number of records does not depend on the thread count.`,
 		Example: "  kvbench ycsb A,B,C,D,E,F --engine cambium,pebble --threads 4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -231,6 +235,7 @@ func spaceCommand(parsed *bool) *cobra.Command {
 		Short: "chart disk use against live data over time",
 		Long: `Loads all keys in random order, overwrites twice as many, deletes three quarters
 of them, and then puts 10 keys per second. It forces no flush or compaction.
+Disk use includes the WAL and cambium's reserve.
 
 Without --engine, engines that are unavailable are skipped.`,
 		Example: "  kvbench space --svg space.svg",

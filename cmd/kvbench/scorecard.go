@@ -17,6 +17,33 @@ func setupFlags(f *pflag.FlagSet, c *perf.Command) *float64 {
 	return f.Float64("scale", 1, "multiply the keys, memory and durations by this fraction, for a quick check")
 }
 
+const scorecardSetupsHelp = `
+
+The rows come from these setups. Each runs in a new directory and in a closed loop.
+Unless noted, it has two threads, a limit of 1 GiB and a budget of 856 MiB.
+
+  base      1 million values of 1000 bytes
+  base-512  the same with a budget of 512 MiB, compared with the peers of base
+  first     as base, with 100,000 reads after the overwrite
+  fresh     3 million values of 100 bytes and a budget of 768 MiB, read without settling
+  sync-N    20,000 values of 1000 bytes, and 5 s of synced overwrites by N threads
+  large     10 million values of 1000 bytes; the only peer is RocksDB
+  cached    200,000 values of 1000 bytes, a limit of 4 GiB and a budget of 2 GiB
+  cold      as base, with a budget of 80 MiB, one thread and no peers (for multiget)
+
+Most targets are minimum ratios of cambium's throughput to the best peer's:
+
+  1.2   load, overwrite, scans, load-512, overwrite-512, first-reads, fresh-scans,
+        large-scans
+  1.3   reads, fresh-load, fresh-reads, sync-1, sync-16, sync-64, large-load
+  1.36  large-reads
+  1.6   cached-scans
+  2     cached-reads
+
+The p99.9 of puts should be at most twice Pebble's, and that of scans at most the best
+peer's. The longest put should take at most 150 ms. A missed target does not change
+the exit code. A second table gives each engine's amplification and peak RSS.`
+
 func scorecardCommand(parsed *bool) *cobra.Command {
 	c := perf.NewCommand()
 	c.Runs = 3
@@ -25,7 +52,7 @@ func scorecardCommand(parsed *bool) *cobra.Command {
 		Short: "compare cambium with the best peer on fixed workloads, and check the targets",
 		Long: "Measures the given rows, or all of them. Every engine runs under the same memory\n" +
 			"limit, and the engines alternate within each round. The rows are:\n" +
-			formatHelp(perf.ScorecardHelp()),
+			formatHelp(perf.ScorecardHelp()) + scorecardSetupsHelp,
 		Example: "  kvbench scorecard\n" +
 			"  kvbench scorecard reads,scans --engine cambium --runs 1 --profile profiles\n" +
 			"  kvbench scorecard --scale 0.01 --runs 1",
@@ -45,7 +72,11 @@ func growthCommand(parsed *bool) *cobra.Command {
 		Short: "measure loads and reads as the data outgrows the memory",
 		Long: `Loads data in random order under a memory limit of 1 GiB, and then reads random
 keys. The sizes are 1GiB, 4GiB, 16GiB and metadata. In the last, cambium's filters
-and indexes exceed its block cache. Without arguments, all sizes run.`,
+and indexes exceed its block cache. Without arguments, all sizes run.
+Keep 40 GiB of disk space free for the largest one.
+
+Values have 1000 bytes, and cambium's budget is 856 MiB. The size metadata has 23
+million values of 100 bytes and a budget of 80 MiB, and runs without peers.`,
 		Example: "  kvbench growth --svg growth.svg\n  kvbench growth metadata --engine cambium",
 	}
 	scale := setupFlags(cmd.Flags(), c)

@@ -60,14 +60,15 @@ const longHelp = `kvctl inspects and modifies local Cambium databases, and opera
 
 The commands db, sst, wal, manifest and cert work on local files. The commands get,
 put, del, cas, batch, load, scan, where, resolve, top, hints, repair, doctor, cluster,
-namespace, counter, set and backup connect to the cluster given by --endpoint.
+watch, namespace, counter and backup connect to the cluster given by --endpoint.
 
 CAMBIUM_ENDPOINT, CAMBIUM_CA, CAMBIUM_CERT, CAMBIUM_KEY and CAMBIUM_NAMESPACE supply
 the flags of the same names. A flag overrides its variable. CAMBIUM_NAMESPACE applies
 only to commands on keys, not to top, backup or other commands on the whole cluster.
 
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
-to stderr. Set NO_COLOR to disable color.
+to stderr. Set NO_COLOR to disable color. A key or value that starts with - must
+follow --, as in: kvctl cas --old 0 -- counter -1
 
 Exit codes
   0    success
@@ -81,6 +82,19 @@ Exit codes
   7    kvctl doctor found warnings, but no critical problem
   8    kvctl doctor found a critical problem
   130  interrupted`
+
+const dbHelp = `get, scan, info, lsm, check, explain, families and backup only read the database. They need
+no write permission, and work while another process has it open. The commands that modify
+a database, and checkpoint and repair --dry-run, exit with 6 in that case.
+
+--cf selects a column family. Without it, a command on keys uses the family default. The
+commands on the whole database, such as check and backup, cover all families. To export a
+whole database, run scan for each family. Scans and key ranges follow the family's
+comparator, so --from is the bound that sorts first.
+
+Reads apply the built-in merge operators. kvctl cannot open a database that has a program's
+own comparator. While there are operands of a program's own merge operator, kvctl can only
+read, and only the keys without operands.`
 
 // Help texts of flags that several commands have.
 const (
@@ -112,12 +126,13 @@ func (a *app) rootCommand() *cobra.Command {
 		cmd.PersistentPreRun = func(*cobra.Command, []string) { a.conn.onKeys = true }
 	}
 	root.AddCommand(keyCommands...)
+	root.AddCommand(helpTopics()...)
 	return root
 }
 
 // fileCommands returns the commands that read or write local files.
 func (a *app) fileCommands() []*cobra.Command {
-	db := a.group("db", "read and write a local database directory", "")
+	db := a.group("db", "read and write a local database directory", dbHelp)
 	db.PersistentFlags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand(),

@@ -50,8 +50,10 @@ func (c *createdCert) WriteText(w io.Writer, s inspect.Style) {
 
 func (a *app) certCommand() *cobra.Command {
 	group := a.group("cert", "create, inspect and revoke TLS certificates",
-		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed and that is not revoked. "+
-			"Keep the CA's private key,\nca.key, off the nodes. These commands never overwrite a file.")
+		`Each cluster has one certificate authority (CA), and accepts every node or client
+certificate that this CA has signed and that is not revoked. Keep the CA's private key,
+ca.key, off the nodes. These commands never overwrite a file. No certificate is valid
+for longer than its CA.`)
 	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(),
 		a.createTokenCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
 	return group

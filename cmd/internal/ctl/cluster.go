@@ -57,7 +57,17 @@ func (a *app) clusterCommand() *cobra.Command {
 
 func (a *app) statusCommand() *cobra.Command {
 	return a.command("status", "show the state of each node, and the progress of copies and topology changes",
-		"Shows the cluster as one node sees it, after the same checks as kvctl doctor.", 0,
+		`Shows the cluster as one node sees it, after the same checks as kvctl doctor. Problems do
+not affect the exit code. The first line says how many slots need repair, and background
+repair brings that number back to 0. The table has these columns, among others:
+
+  since     when the reporting node saw the node enter its state, in UTC
+  share     the node's share of the token ranges, counting every replica; each of three nodes
+            with three replicas has 33.3 % and stores all keys
+  data      the disk space of the node's store, including WAL files, hints and the engine's
+            reserve, so it can far exceed the size of the keys and values
+  hints     the size of the hints that the node holds for other nodes
+  versions  the cluster versions that the node's release supports`, 0,
 		func(ctx context.Context, _ []string) error {
 			m, err := a.checkCluster(ctx, "cluster status")
 			if err != nil {
@@ -85,7 +95,11 @@ func (a *app) planCommand() *cobra.Command {
 	var replicas uint32
 	var cmd *cobra.Command
 	cmd = a.command("plan", "plan a topology change and show the data that it would move",
-		"Does not start the change. Run kvctl cluster commit with the plan's ID to start it.", 0,
+		`Does not start the change. Run kvctl cluster commit with the plan's ID to start it.
+
+The plan can list copies between nodes that stay. A node that gains a range copies it from
+the range's old replicas. If a range ends up with fewer replicas, those that stay also copy
+it from the others. Planning measures the ranges, so it may take up to 10 minutes.`, 0,
 		func(ctx context.Context, _ []string) error {
 			changes, err := changesOf(join, leave, replace, weight)
 			if err != nil {
@@ -287,7 +301,12 @@ func (a *app) forEachNode(ctx context.Context, op string, call clusterCall) erro
 
 func (a *app) hintsCommand() *cobra.Command {
 	return a.command("hints", "show the hints that nodes hold for unreachable nodes",
-		"A hint is a write that one node stores until it can deliver it to another. Queries every node.", 0,
+		`A hint is a write that one node stores until it can deliver it to another. Queries every node.
+Exits with 0 if at least one node answered.
+
+Prints the current backlog, and the hints that each node has stored, delivered and rejected
+since it started. The state drained means that no hint is left. stored can then still exceed
+delivered, because the writes to one key merge into one hint.`, 0,
 		func(ctx context.Context, _ []string) error {
 			report := &hintsReport{Hints: []hintStats{}}
 			err := a.forEachNode(ctx, "hints", func(ctx context.Context, c api.ClusterClient, _ string) error {
@@ -312,7 +331,7 @@ func (a *app) repairCommand() *cobra.Command {
 	cmd := a.command("repair", "synchronize the replicas of a cluster",
 		"Compares the replicas of every dirty range and copies missing versions. A range is dirty\n"+
 			"if a replica may have missed a write. Runs on one node after another. --timeout does not\n"+
-			"limit the duration.", 0,
+			`limit the duration. Exits with 3 if any range could not be repaired.`, 0,
 		func(ctx context.Context, _ []string) error {
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			var coverage repairCoverage

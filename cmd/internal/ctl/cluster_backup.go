@@ -24,7 +24,10 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 		"Backs up a running cluster, and restores backups into a new cluster or a new namespace. For a\n"+
 			"local database, use kvctl db backup instead.\n\n"+
 			"LOCATION is a directory on this machine, or s3://BUCKET/PREFIX. The credentials for S3 come\n"+
-			"from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials or from an AWS role.")
+			`from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials or from an AWS role.
+
+--timeout does not limit the duration. create and restore give up once a request has kept
+failing for three times --timeout.`)
 	group.AddCommand(a.backupCreateCommand(), a.clusterBackupListCommand(), a.clusterBackupVerifyCommand(), a.backupRestoreCommand())
 	group.AddCommand(a.clusterBackupPruneCommand())
 	return group

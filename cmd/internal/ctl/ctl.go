@@ -49,7 +49,9 @@ func Run(ctx context.Context, args []string, o Options) int {
 func NodeCommands() (names []string) {
 	a := &app{conn: connection{node: "any"}}
 	for _, cmd := range a.rootCommand().Commands() {
-		names = append(names, cmd.Name())
+		if cmd.Runnable() {
+			names = append(names, cmd.Name())
+		}
 	}
 	return names
 }

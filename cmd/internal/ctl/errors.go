@@ -12,7 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/engine"
 )
 
-// Exit codes. longHelp and docs/reference/kvctl.md describe them.
+// Exit codes. longHelp describes them.
 const (
 	exitOK          = 0
 	exitNotFound    = 1

@@ -92,7 +92,8 @@ func (a *app) walDumpCommand() *cobra.Command {
 	full := false
 	cmd := a.fileCommand("dump FILE", "print the records of a write-ahead log",
 		"Prints each record with its operations, and then a summary. An incomplete last record (a\n"+
-			"torn tail) is normal after a crash. Damage to data that had been synced is corruption.",
+			`torn tail) is normal after a crash. Damage to data that had been synced is corruption.
+A column family is shown by its ID, which kvctl db info lists.`,
 		func(_ context.Context, args []string) error {
 			p := a.printer(full)
 			p.BeginList("records")

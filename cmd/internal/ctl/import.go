@@ -56,7 +56,27 @@ goleveldb, Pebble, Badger, bbolt, RocksDB or Cambium, or from a directory of Roc
 BackupEngine. Then reads both again and compares every pair.
 
 The source is never modified, and no process may have it open for writing. Warnings list
-the data that could not be carried over. After an interruption, run the same command again.`
+the data that could not be carried over. After an interruption, run the same command again.
+The source need not have been closed cleanly, because the writes in its WAL are imported too.
+
+  LevelDB   Refuses a custom comparator, and compression other than Snappy.
+  Pebble    Reads v1 and v2, and applies the operands of the default merger. Leaves out range
+            keys. Refuses a custom comparer, the operands of a custom merger and a separate
+            WAL directory.
+  Badger    Reads v3 and v4, and imports the newest version of each key with its expiry time.
+            Leaves out UserMeta. Refuses encryption and unmerged operands. The value logs must
+            be in the source directory.
+  bbolt     Imports each bucket as a column family, and the bucket default as the default
+            family. A nested bucket is named by its path, as in users/by-email. In a bucket's
+            name, /, % and unprintable bytes become %XX. Leaves out the sequence numbers of
+            buckets.
+  RocksDB   Copies the files, and refuses the features that the engine cannot read. Checks the
+            files of a backup against its checksums.
+
+A refused source exits with 3, and a damaged one with 5. If the source seems to have lost
+files, import creates the database but also exits with 5. Some damage cannot be detected,
+such as a deleted WAL file or a changed value in bbolt. Keep the source until you have
+checked the data.`
 
 func (a *app) importCommand() *cobra.Command {
 	var from string

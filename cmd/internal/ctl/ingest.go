@@ -38,7 +38,8 @@ func (a *app) ingestCommand() *cobra.Command {
 	cmd := a.command("ingest FILE...", "add table files to the database",
 		"Adds sorted tables (.sst) as one atomic write that overrides existing data. If the tables\n"+
 			"overlap, the later argument wins. Tables from engine.TableWriter or RocksDB's SstFileWriter\n"+
-			"are hard-linked or copied, and other tables are rewritten. Creates the database if needed.", -1,
+			`are hard-linked or copied, and other tables are rewritten. Creates the database if needed.
+You may remove or rename an input file afterwards, but you must not modify it.`, -1,
 		func(ctx context.Context, args []string) error {
 			result := &ingestResult{Op: "ingest"}
 			opts := a.engineOptions()

@@ -46,7 +46,12 @@ func (a *app) namespaceCreateCommand() *cobra.Command {
 	var resolver, promote string
 	var ordered bool
 	cmd := a.command("create NAME", "create a namespace",
-		"The settings cannot be changed later. Creating it again with the same settings succeeds.", 1,
+		`The settings cannot be changed later. Creating it again with the same settings succeeds.
+A name has 1 to 64 characters from a-z, 0-9, underscore, hyphen and dot.
+
+get, batch get and scan apply the resolver to the values that they print. The nodes
+themselves apply last-write-wins. With the other resolvers, the stored siblings do not
+change, and JSON output still lists them all.`, 1,
 		func(ctx context.Context, args []string) error {
 			if _, err := distrib.NewNamespace(args[0], resolver, distrib.Promote(promote)); err != nil {
 				return usagef("namespace create: %w", err)

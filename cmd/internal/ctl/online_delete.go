@@ -26,7 +26,9 @@ meaning as for kvctl put.
 
 With --prefix, scans the namespace and deletes each key that starts with P. It first
 asks for a confirmation, unless --yes is set. The deletion is not atomic, and keeps
-writes made after the scan. After a failure, run the same command again.`, 1,
+writes made after the scan. After a failure, run the same command again. The scan can
+miss a key that only a fallback node or a minority of the replicas has. Delete a split
+counter with kvctl counter del instead.`, 1,
 		func(ctx context.Context, args []string) error {
 			o, err := w.options()
 			if err != nil {

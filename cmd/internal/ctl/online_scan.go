@@ -28,7 +28,10 @@ can read it.
 In a namespace that was created with --ordered, a --prefix that includes the first slash
 selects one partition. Such a scan reads one set of replicas, lists the keys in byte order,
 and accepts --start, --end and --reverse. Any other scan reads the whole cluster, and lists
-the keys in the order of their hashes.`, 0,
+the keys in the order of their hashes.
+
+A scan is not a snapshot, and cannot be linearizable. --timeout limits each wait for data,
+not the whole scan.`, 0,
 		func(ctx context.Context, _ []string) error {
 			o := client.ScanOptions{Limit: limit, KeysOnly: keysOnly || count, Reverse: reverse}
 			var err error

@@ -204,7 +204,9 @@ func (a *app) lsmCommand() *cobra.Command {
 	tables := false
 	cmd := a.command("lsm", "print the levels of the LSM tree",
 		"Prints the tables, size, sorted runs and score of each level. A level with a score above 1\n"+
-			"needs compaction. Also prints the cumulative bytes written, by cause.", 0,
+			`needs compaction. Also prints the cumulative bytes written, by cause. A running writer saves
+these statistics every ten seconds. A gap is a period whose writes were not counted, for
+example because of a crash. Without --cf, covers every column family.`, 0,
 		func(context.Context, []string) error {
 			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, _ *engine.Family) error {
 				tree, err := inspect.TreeOf(db, a.db, a.cf, tables)

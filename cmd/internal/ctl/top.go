@@ -44,7 +44,8 @@ func (a *app) topCommand() *cobra.Command {
 		"Shows the keys with the most reads and writes in the last few seconds, until it is interrupted.\n"+
 			"The rates are estimates from a sample of the requests. Lists the keys that the certificate may\n"+
 			"read, or those of --namespace. The role monitor sees the rates without the keys.\n"+
-			"In an ordered namespace, the entry P/* is the total of the partition P, including its scans.", 0,
+			`In an ordered namespace, the entry P/* is the total of the partition P, including its scans.
+Without --once, use -o jsonl to get one sample per line.`, 0,
 		func(ctx context.Context, _ []string) error {
 			switch {
 			case o.interval < 100*time.Millisecond:

@@ -151,6 +151,7 @@ var allowed = map[string][]string{
 	"adapters/raftstore": {"engine"},
 
 	// The commands.
+	"cmd/internal/helpdoc":     {},
 	"cmd/internal/install":     {},
 	"cmd/internal/backup":      {"distrib", "distrib/api", "distrib/client", "internal/tool/cli", "internal/base/vfs", "internal/base/zstd"},
 	"cmd/kvnode/internal/demo": {"cmd/internal/ctl", "distrib", "distrib/api", "internal/tool/freeport", "internal/tool/proc"},
