@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
@@ -42,7 +43,7 @@ func (d *backupDir) store(ctx context.Context, src vfs.File, name string, size i
 	if actual, err := src.Size(); err != nil {
 		return backupFile{}, err
 	} else if actual != size {
-		return backupFile{}, wrongFileSize(name, actual, size)
+		return backupFile{}, dberr.WrongFileSize(name, actual, size)
 	}
 	i, _ := slices.BinarySearch(d.files, name+".")
 	for ; i < len(d.files) && strings.HasPrefix(d.files[i], name+"."); i++ {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 )
 
 // sectorFile is a table or blob file that reports an unreadable sector as corruption. A disk with
@@ -41,14 +42,14 @@ func (f sectorFile) partlyReadable() bool {
 type zeroFillFile struct{ sectorFile }
 
 func (f zeroFillFile) ReadAt(p []byte, off int64) (int, error) {
-	if n, err := f.sectorFile.ReadAt(p, off); !isDamagedFile(err) {
+	if n, err := f.sectorFile.ReadAt(p, off); !dberr.IsDamagedFile(err) {
 		return n, err
 	}
 	page := int64(max(vfs.HoleUnit, f.Alignment()))
 	for done := 0; done < len(p); {
 		at := off + int64(done)
 		part := p[done:min(len(p), done+int(page-at%page))]
-		if n, err := f.sectorFile.ReadAt(part, at); isDamagedFile(err) {
+		if n, err := f.sectorFile.ReadAt(part, at); dberr.IsDamagedFile(err) {
 			clear(part)
 		} else if err != nil {
 			return done + n, err

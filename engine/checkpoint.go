@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
@@ -84,13 +85,9 @@ func checkEmptyDir(fsys vfs.FS, dir string) error {
 	case err != nil:
 		return err
 	case len(names) > 0:
-		return errNotEmpty(dir, names[0])
+		return dberr.NotEmpty(dir, names[0])
 	}
 	return nil
-}
-
-func errNotEmpty(dir, entry string) error {
-	return errorf(ErrInvalidArgument, "%s is not empty (%s, ...): choose a new directory or remove this one", dir, entry)
 }
 
 // claimPartialCheckpoint creates and locks the directory partial, and removes the files of an
@@ -98,7 +95,7 @@ func errNotEmpty(dir, entry string) error {
 // that name. If the directory contains a file that is not a database file, nothing is changed.
 func claimPartialCheckpoint(fsys vfs.FS, partial string) (vfs.Lock, error) {
 	if err := fsys.MkdirAll(partial); err != nil {
-		return nil, explainPermission(err, partial)
+		return nil, dberr.ExplainPermission(err, partial)
 	}
 	names, err := fsys.List(partial)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
@@ -74,7 +75,7 @@ func writeRepairedBlobs(fsys vfs.FS, dir string, tempNum uint64, nums []uint64) 
 // damaged records to which no table of version refers.
 func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
 	_, damage := r.Verify(ctx, dead)
-	if !isDamagedFile(damage) {
+	if !dberr.IsDamagedFile(damage) {
 		return damage
 	}
 	if repaired, err := ts.repairedBlobs(); !slices.Contains(repaired, num) {
@@ -105,7 +106,7 @@ func (d *damagedValues) referrers(ctx context.Context, ts *tableCache, version *
 		case d.gap == nil:
 			tables = append(tables, t)
 		case t.Overlaps(d.gap.Before, d.after):
-			if err := d.readGap(ctx, ts, t); isDamagedFile(err) {
+			if err := d.readGap(ctx, ts, t); dberr.IsDamagedFile(err) {
 				tables = append(tables, t)
 			} else if err != nil {
 				return nil, err

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 )
 
 // bindDir returns fsys bound to the database directory. Unless readOnly is set, it creates the
@@ -12,14 +13,14 @@ import (
 func bindDir(fsys vfs.FS, dir string, readOnly bool) (*vfs.Dir, error) {
 	if !readOnly {
 		if err := vfs.MakeDir(fsys, dir); err != nil {
-			return nil, explainPermission(err, dir)
+			return nil, dberr.ExplainPermission(err, dir)
 		}
 	}
 	bound, err := vfs.Bind(fsys, dir)
 	if readOnly && errors.Is(err, fs.ErrNotExist) {
 		return nil, errorf(ErrNotDatabase, "%s does not exist: check the path, or create the database with engine.Open", dir)
 	}
-	return bound, explainUnreadable(err, dir)
+	return bound, dberr.ExplainUnreadable(err, dir)
 }
 
 // unrefDir drops one of the two references to the bound directory. Close holds one, and the open

@@ -8,6 +8,7 @@ import (
 	"path"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
@@ -122,7 +123,7 @@ func (db *DB) markDroppedTail() error {
 		err = db.fs.SyncDir(db.dir)
 	}
 	if err != nil {
-		return fmt.Errorf("record a dropped tail: %w", explainPermission(err, db.dir))
+		return fmt.Errorf("record a dropped tail: %w", dberr.ExplainPermission(err, db.dir))
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/entity"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -50,7 +51,7 @@ func entryError(key []byte, err error) error {
 	if errors.Is(err, corrupt.ErrUnsupported) {
 		kind = ErrUnsupported
 	}
-	return &opError{msg: fmt.Sprintf("key %s: %v", quoteKey(key), err), kind: kind, err: err}
+	return dberr.Wrap(kind, err, fmt.Sprintf("key %s: %v", quoteKey(key), err))
 }
 
 // refersToBlobs reports whether an entry refers to a blob file. Such an entry must not come from a

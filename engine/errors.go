@@ -3,10 +3,9 @@ package engine
 import (
 	"errors"
 	"fmt"
-	"io"
 
-	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
 
@@ -24,7 +23,7 @@ var (
 	// ErrInvalidArgument means that an argument or option is invalid, such as an oversized key
 	// or value, or a reversed range. Nothing was written, unless the Comparator or the Clock
 	// panicked during the write. That write may reappear after the next Open.
-	ErrInvalidArgument = errors.New("invalid argument")
+	ErrInvalidArgument = dberr.ErrInvalidArgument
 	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
 	// database, or that the name passed to CreateFamily is taken.
 	ErrExists = errors.New("database already exists")
@@ -34,11 +33,11 @@ var (
 	// ConflictError.
 	ErrConflict = errors.New("transaction conflict")
 	// ErrNotDatabase means that OpenReadOnly found no database in the directory, or no directory.
-	ErrNotDatabase = errors.New("not a database directory")
+	ErrNotDatabase = dberr.ErrNotDatabase
 	// ErrUnsupported means that a directory belongs to another storage engine, or that a database
 	// or table uses a RocksDB feature that this engine does not implement. The message names the
 	// owner or the feature.
-	ErrUnsupported = errors.New("unsupported by this engine")
+	ErrUnsupported = dberr.ErrUnsupported
 	// ErrNoSpace means that the disk is full or a quota is exhausted. Reads, deletes and Compact
 	// keep working, and other writes resume automatically once space is available.
 	ErrNoSpace = vfs.ErrNoSpace
@@ -50,46 +49,13 @@ var (
 	ErrLocked = vfs.ErrLocked
 	// ErrCorruption means that a file is damaged or missing. The message names the file and, if
 	// known, the offset. Retrying does not help.
-	ErrCorruption = errors.New("corruption")
+	ErrCorruption = dberr.ErrCorruption
 )
 
-// opError is an error that matches the sentinel kind without including the sentinel's text in its
-// message. err is an optional underlying cause.
-type opError struct {
-	msg  string
-	kind error
-	err  error
-}
+// errorf and classify are the engine's short names for two functions that most of its files call.
+func errorf(kind error, format string, args ...any) error { return dberr.Errorf(kind, format, args...) }
 
-func (e *opError) Error() string { return e.msg }
-
-func (e *opError) Unwrap() []error {
-	if e.err == nil {
-		return []error{e.kind}
-	}
-	return []error{e.kind, e.err}
-}
-
-func errorf(kind error, format string, args ...any) error {
-	return &opError{msg: fmt.Sprintf(format, args...), kind: kind}
-}
-
-// classify makes the corruption and unsupported-feature errors of lower packages match
-// ErrCorruption and ErrUnsupported, so that callers need no internal types. It returns other errors
-// unchanged.
-func classify(err error) error {
-	if err == nil || errors.Is(err, ErrCorruption) || errors.Is(err, ErrUnsupported) {
-		return err
-	}
-	// An unexpected end of file means that a file is shorter than its metadata says.
-	if _, ok := corrupt.As(err); ok || errors.Is(err, io.ErrUnexpectedEOF) {
-		return &opError{msg: err.Error(), kind: ErrCorruption, err: err}
-	}
-	if errors.Is(err, corrupt.ErrUnsupported) {
-		return &opError{msg: err.Error(), kind: ErrUnsupported, err: err}
-	}
-	return err
-}
+func classify(err error) error { return dberr.Classify(err) }
 
 // checkKey returns ErrInvalidArgument if key is too long to be written.
 func (o *Options) checkKey(op string, key []byte) error {

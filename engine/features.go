@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -47,7 +48,7 @@ func (db *DB) probeIfNeverLocked() error {
 func (db *DB) probe() (err error) {
 	dir, err := listDirectory(db.fs, db.dir)
 	if err != nil {
-		return explainUnreadable(err, db.dir)
+		return dberr.ExplainUnreadable(err, db.dir)
 	}
 	if exists, err := dir.holdsDatabase(); !exists || db.opts.ErrorIfExists {
 		return err

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -182,12 +183,12 @@ func (db *DB) open(keepWAL bool) error {
 				continue
 			}
 			if err := db.fs.Remove(filename.Path(db.dir, t, 0)); err != nil {
-				return explainPermission(err, db.dir)
+				return dberr.ExplainPermission(err, db.dir)
 			}
 		}
 		db.set, err = manifest.Create(db.reserve, db.dir, db.manifestOptions())
 		if err != nil {
-			return explainPermission(err, db.dir)
+			return dberr.ExplainPermission(err, db.dir)
 		}
 		if err := db.loadFamilies(); err != nil {
 			return err
@@ -267,7 +268,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 		db.optionsFiles.stored.needsRewrite = true
 	}
 	if err := db.optionsFiles.save(db.families.all(), db.set.NewFileNum); err != nil {
-		return explainPermission(err, db.dir)
+		return dberr.ExplainPermission(err, db.dir)
 	}
 	var err error
 	if kept == nil {
@@ -298,7 +299,7 @@ func (db *DB) startNewWAL(flushed familyEdits, names []string) error {
 	num := db.set.NewFileNum()
 	log, err := wal.Create(db.walOptions(), num, batch.AppendLogHeader(nil, db.queue.lastSeq+1, 0, 0))
 	if err != nil {
-		return explainPermission(err, db.dir)
+		return dberr.ExplainPermission(err, db.dir)
 	}
 	db.mu.Lock()
 	db.wal = log
@@ -368,7 +369,7 @@ func (db *DB) lockDir() error {
 		return errorf(ErrLocked, "locked%s: stop that process or open the database read-only", owner)
 	}
 	if err != nil {
-		return explainPermission(err, db.dir)
+		return dberr.ExplainPermission(err, db.dir)
 	}
 	db.lock = lock
 	return nil
@@ -383,26 +384,10 @@ func (db *DB) writeLockNote() {
 	}
 }
 
-// explainPermission adds advice to err if it means that dir is not writable.
-func explainPermission(err error, dir string) error {
-	if errors.Is(err, fs.ErrPermission) || strings.Contains(err.Error(), "read-only file system") {
-		return fmt.Errorf("%w: make %s writable for this user, or open it read-only", err, dir)
-	}
-	return err
-}
-
-// explainUnreadable adds advice to err if it means that dir is not readable.
-func explainUnreadable(err error, dir string) error {
-	if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("%w: make %s and its files readable for this user", err, dir)
-	}
-	return err
-}
-
 func missingFile(err error, name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
-		return &opError{kind: ErrCorruption, err: err,
-			msg: fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: run kvctl db repair, or restore a backup", name)}
+		return dberr.Wrap(ErrCorruption, err,
+			fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: run kvctl db repair, or restore a backup", name))
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
@@ -89,7 +90,7 @@ func keepsChanging(last error) error {
 func (db *DB) openReadOnly() error {
 	dir, err := listDirectory(db.fs, db.dir)
 	if err != nil {
-		return explainUnreadable(err, db.dir)
+		return dberr.ExplainUnreadable(err, db.dir)
 	}
 	names := dir.names
 	exists, err := dir.holdsDatabase()

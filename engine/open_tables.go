@@ -2,14 +2,12 @@ package engine
 
 import (
 	"cmp"
-	"errors"
-	"io/fs"
 	"maps"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
@@ -71,7 +69,7 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 		return nil, missingFile(err, name)
 	}
 	if uint64(info.Size()) != t.Size {
-		return nil, wrongFileSize(name, info.Size(), int64(t.Size))
+		return nil, dberr.WrongFileSize(name, info.Size(), int64(t.Size))
 	}
 	r, err := db.tables.acquire(t)
 	if err == nil {
@@ -83,7 +81,7 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 			err = f.checkOperands(p.MergeOperator)
 		}
 	}
-	if !isDamagedFile(err) {
+	if !dberr.IsDamagedFile(err) {
 		return nil, err
 	}
 	// The table cache keeps failing every read of t, so t needs no real statistics.
@@ -91,15 +89,10 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	return err, nil
 }
 
-// wrongFileSize returns the error for a table or blob file whose size differs from the manifest's.
-func wrongFileSize(name string, actual, want int64) error {
-	return errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: run kvctl db repair, or restore a backup", name, actual, want)
-}
-
 // checkBlobAtOpen is like checkTableAtOpen, for a blob file.
 func (f *Family) checkBlobAtOpen(num uint64) (damage, err error) {
 	db := f.db
-	if _, damage = db.tables.blob(f.meta.ID, num); damage != nil && !isDamagedFile(damage) {
+	if _, damage = db.tables.blob(f.meta.ID, num); damage != nil && !dberr.IsDamagedFile(damage) {
 		return nil, missingFile(damage, filename.Base(filename.Blob, num))
 	}
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))
@@ -107,10 +100,4 @@ func (f *Family) checkBlobAtOpen(num uint64) (damage, err error) {
 		db.puncher.recordAllocation(num, info)
 	}
 	return damage, err
-}
-
-// isDamagedFile reports whether err is corruption inside a file that exists.
-func isDamagedFile(err error) bool {
-	_, ok := corrupt.As(err)
-	return ok && !errors.Is(err, fs.ErrNotExist)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
@@ -105,7 +106,7 @@ func foreignOwner(owner corrupt.Owner, evidence string) error {
 		advice = "create a database from it with kvctl db import"
 	}
 	msg := fmt.Sprintf("the directory belongs to %s (%s): %s, or choose another directory", owner, evidence, advice)
-	return &opError{msg: msg, kind: ErrUnsupported, err: owner}
+	return dberr.Wrap(ErrUnsupported, owner, msg)
 }
 
 // checkOwner returns ErrUnsupported if the directory belongs to another storage engine, or is only

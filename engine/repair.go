@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
@@ -144,7 +145,7 @@ type repairer struct {
 
 func (r *repairer) run() (_ *RepairReport, err error) {
 	if r.dir, err = listDirectory(r.db.fs, r.db.dir); err != nil {
-		return nil, explainUnreadable(err, r.db.dir)
+		return nil, dberr.ExplainUnreadable(err, r.db.dir)
 	}
 	if exists, err := r.dir.holdsDatabase(); err != nil && !errors.Is(err, ErrCorruption) {
 		return nil, err

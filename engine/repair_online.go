@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/sstable"
@@ -208,7 +209,7 @@ func (r *onlineRepairer) writeCopy(c *tableCopy, s *sstable.Salvaged, version *m
 		return err
 	}
 	if uint64(info.Size()) != t.Size {
-		return wrongFileSize(t.name(), info.Size(), int64(t.Size))
+		return dberr.WrongFileSize(t.name(), info.Size(), int64(t.Size))
 	}
 	if open, err := r.db.tables.acquire(c.old); err == nil { // it may have loaded the range tombstones before the damage
 		defer open.release()

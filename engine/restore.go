@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
@@ -171,7 +172,7 @@ func restoreLeftovers(fsys vfs.FS, dir string) (leftovers []string, _ error) {
 		case unfinished && ours:
 			leftovers = append(leftovers, name)
 		default:
-			return nil, errNotEmpty(dir, name)
+			return nil, dberr.NotEmpty(dir, name)
 		}
 	}
 	return leftovers, nil
