@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // A backfill is a compaction of the last level whose oldest input is a batch. Its entries get the
@@ -187,7 +188,7 @@ func (b *backfill) retry(ctx context.Context, step func() (done bool, err error)
 			return errors.Join(background, errorf(ErrStalled, "waited %v for compactions, or for earlier snapshots and transactions to end: "+
 				"close them and retry, or raise Options.MaxStall", limit))
 		}
-		if err := sleepContext(ctx, recheckInterval); err != nil {
+		if err := pacing.Sleep(ctx, recheckInterval); err != nil {
 			return err
 		}
 	}
@@ -196,7 +197,7 @@ func (b *backfill) retry(ctx context.Context, step func() (done bool, err error)
 // isBehind reports whether the family's sorted runs are halfway to stopping all writes.
 func (r *backfillRun) isBehind() bool {
 	rs := r.family.readState.Load()
-	return rs != nil && r.family.settings.compaction.runLimits().backlog(rs.version, 0) >= 0.5
+	return rs != nil && r.family.settings.compaction.runLimits().Backlog(rs.version, 0) >= 0.5
 }
 
 // clearKeys runs step 2. Afterwards no remaining key of run has an entry in the snapshot.

@@ -56,7 +56,7 @@ func (s *familySet) byUrgency(round int) []*Family {
 		return all
 	}
 	backlog := func(f *Family) float64 {
-		return f.settings.compaction.runLimits().backlog(f.readState.Load().version, 0)
+		return f.settings.compaction.runLimits().Backlog(f.readState.Load().version, 0)
 	}
 	first := round % len(all)
 	all = slices.Concat(all[first:], all[:first])
@@ -66,7 +66,7 @@ func (s *familySet) byUrgency(round int) []*Family {
 
 // compactionThreads returns the number of goroutines that may compact now.
 func (db *DB) compactionThreads() int {
-	if _, backlog, busy := db.limiter.lastLoad(); busy && backlog < 1 {
+	if _, backlog, busy := db.limiter.LastLoad(); busy && backlog < 1 {
 		return db.opts.CompactionThreads
 	}
 	return db.opts.CompactionThreads + db.opts.tuning.spareThreads
@@ -138,8 +138,8 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}()
 	defer j.version.Unref()
 	defer f.reservations.Release(plan)
-	task := db.throughput.beginCompaction(plan)
-	defer func() { db.throughput.end(task, 0, err) }()
+	task := db.throughput.BeginCompaction(plan)
+	defer func() { db.throughput.End(task, 0, err) }()
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	if !j.unpaced {
 		env.Limiter = db.newCompactionLimiter(plan, task)
 	}
-	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
+	env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }
 	res, err := db.runCompaction(ctx, env, plan)
 	if err != nil {
 		err = cmp.Or(db.panicked.err(), err)
@@ -418,24 +418,12 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		Backfilling:     db.backfill != nil,
 		DiskBlocked:     db.disk.compactionBlocked.Load(),
 		LeaveToManual:   f.leaveToManual(version),
-		DelaysWrites:    f.settings.compaction.runLimits().backlog(version, 0) > 0,
+		DelaysWrites:    f.settings.compaction.runLimits().Backlog(version, 0) > 0,
 		BulkWrites:      pick.mayPostpone && db.hasBulkWrites(),
 		AfterRestart:    pick.mayPostpone && db.scheduler.flushAttempts == 0,
 	})
 	pick.postponed = pick.postponed || postponed
 	return plan
-}
-
-// hasBulkWrites reports whether writes arrive at a quarter or more of the rate at which compactions
-// drain L0. It returns false if the compaction debt already delays them.
-func (db *DB) hasBulkWrites() bool {
-	writes, backlog, _ := db.limiter.lastLoad()
-	if writes < idleWriteRate || backlog >= 1 {
-		return false
-	}
-	db.throughput.mu.Lock()
-	defer db.throughput.mu.Unlock()
-	return 4*writes >= db.throughput.drain.rate(time.Now())
 }
 
 // baseLevelFlushes is the target size of the base level, in full flushes.

@@ -286,7 +286,7 @@ func (f *Family) awaitsRepair(version *manifest.Version) bool {
 	defer d.mu.Unlock()
 	grace := private.Of(&f.db.opts).RepairGrace
 	recent := func(t *manifest.Table) bool { return time.Since(d.files[t.Num].found) < grace }
-	return slices.ContainsFunc(d.set().Tables(version), recent) && f.settings.compaction.runLimits().backlog(version, 1) == 0
+	return slices.ContainsFunc(d.set().Tables(version), recent) && f.settings.compaction.runLimits().Backlog(version, 1) == 0
 }
 
 // tablesOnlySeq returns a sequence number up to which no memtable holds or will hold an entry. The

@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -66,8 +67,8 @@ type DB struct {
 
 	scheduler  scheduler // shares mu and changed
 	stall      stallTracker
-	limiter    *rateLimiter
-	throughput throughput
+	limiter    *pacing.RateLimiter
+	throughput *pacing.Throughput
 	walErrors  walErrorHandler
 	disk       diskSpace
 	reads      readCounters

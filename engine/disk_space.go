@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -272,7 +273,7 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 	busy := func() bool {
 		return s.user.startPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || s.user.removingFiles()
 	}
-	for deadline := time.Now().Add(s.maxStall); ctx.Err() == nil && time.Now().Before(deadline); _ = sleepContext(ctx, recheckInterval) {
+	for deadline := time.Now().Add(s.maxStall); ctx.Err() == nil && time.Now().Before(deadline); _ = pacing.Sleep(ctx, recheckInterval) {
 		wasBusy := busy()
 		if s.admitIf(n, fitsPut) {
 			s.deleteThreshold.Store(0)

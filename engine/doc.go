@@ -78,16 +78,16 @@
 //   - RocksDB's databases: owner.go, features.go, other_dirs.go, foreign_writes.go
 //   - Column families: family*.go, options_file.go
 //   - Writes: write.go, batch*.go, open_range.go, commit.go, memtables.go, wal_error.go
-//   - Backpressure: stall.go, write_controller.go, throughput.go
+//   - Backpressure: stall.go
 //   - Point reads: read_state.go, get.go, multiget.go, lookup.go, value.go, entity.go, explain.go
 //   - Scans: iter*.go, tombstone_span_cache.go
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
-//   - Scheduling of background work: scheduler.go, maintenance.go, pacer.go, rate_limiter.go
+//   - Scheduling of background work: scheduler.go, maintenance.go, load.go
 //   - Background work: flush*.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
 //   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go
-//   - Memory: memory_*.go, table_cache.go, table_metadata.go
+//   - Memory: memory_*.go, table_cache.go, block_cache.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill*.go
 //   - Copies: image.go, checkpoint.go, backup*.go, restore.go
 //   - Damage: damaged_*.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go

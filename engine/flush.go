@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
 
@@ -162,8 +163,8 @@ func (db *DB) flushMemtables() (err error) {
 			entries += uint64(m.Count())
 		}
 	}
-	task := db.throughput.beginFlush(groups.bytes(), entries)
-	defer func() { db.throughput.end(task, tableBytes, err) }()
+	task := db.throughput.BeginFlush(groups.bytes(), entries)
+	defer func() { db.throughput.End(task, tableBytes, err) }()
 
 	newest := groups[0]
 	if !db.waitVisible(newest.lastSeq) {
@@ -245,7 +246,7 @@ var errNotVisible = errors.New("the WAL failed before the memtable's writes were
 
 // writeL0Tables calls writeL0Table for each column family in groups, which are ordered newest
 // first, and adds the files to edits. The caller must remove them after an error.
-func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits, groups ...*memtableGroup) (infos []FlushInfo, _ error) {
+func (db *DB) writeL0Tables(ctx context.Context, task *pacing.Task, edits *familyEdits, groups ...*memtableGroup) (infos []FlushInfo, _ error) {
 	done, err := db.admitFlush(ctx)
 	if err != nil {
 		return nil, err
@@ -285,7 +286,7 @@ func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits,
 // writeL0Table merges ms into one L0 table and any blob files, without installing them. If task is
 // not nil, the flush is paced and reports its progress to task. If dryRun is not nil, it receives
 // the files.
-func (f *Family) writeL0Table(ctx context.Context, task *task, dryRun *dryRunFS, ms ...*memTable) (*compaction.Result, error) {
+func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, dryRun *dryRunFS, ms ...*memTable) (*compaction.Result, error) {
 	db, version := f.db, f.version()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
@@ -308,8 +309,8 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, dryRun *dryRunFS,
 	}
 	db.recordLineage(env, l, nil)
 	if task != nil {
-		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
-		env.Limiter = &flushLimiter{newPacer(db, task)}
+		env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }
+		env.Limiter = pacing.NewPacer(task, db.flushDutyCycle)
 	}
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {

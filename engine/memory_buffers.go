@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // The buffers of the WAL, flushes and compactions.
@@ -86,7 +87,7 @@ func (db *DB) admitJob(ctx context.Context, buffers *semaphore.Weighted, bytes i
 	wait, stopWaiting := context.WithCancel(ctx)
 	defer stopWaiting()
 	go func() {
-		for sleepContext(wait, max(recheckInterval, db.opts.MaxStall/4)) == nil {
+		for pacing.Sleep(wait, max(recheckInterval, db.opts.MaxStall/4)) == nil {
 			if urgent() {
 				stopWaiting()
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -58,7 +59,7 @@ func (db *DB) Metrics() Metrics {
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
 	m.Stalls.MaxStall = db.opts.MaxStall
-	if limit, _ := db.writeController(groups).rate(); !math.IsInf(limit, 1) {
+	if limit, _ := db.writeController(groups).Rate(); !math.IsInf(limit, 1) {
 		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())
@@ -79,7 +80,7 @@ func (rs *readState) familyMetrics() FamilyMetrics {
 			m.MemtableBytes += mem.Bytes()
 		}
 	}
-	m.TableBytes, _ = treeBytes(rs.version)
+	m.TableBytes, _ = pacing.TreeBytes(rs.version)
 	for _, b := range rs.version.Blobs {
 		m.BlobBytes += int64(b.Bytes - b.GarbageBytes)
 	}

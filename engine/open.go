@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -101,7 +102,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		storage: storage{dir: dir, fs: bound, reserve: &reserveFS{FS: bound, dir: dir}, writeStats: newWriteCounters(), log: o.Logger, readOnly: readOnly},
 		opts:    o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
 		backfillTurn: semaphore.NewWeighted(1),
-		throughput:   newThroughput(), limiter: newRateLimiter(time.Now()), reclaimer: newReclaimer(),
+		throughput:   pacing.NewThroughput(), limiter: pacing.NewRateLimiter(time.Now()), reclaimer: newReclaimer(),
 	}
 	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsFile{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -11,68 +10,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
-
-func TestDutyCycle(t *testing.T) {
-	const mib = 1 << 20
-	for _, c := range []struct {
-		name                  string
-		writes, rate, backlog float64
-		share                 float64
-	}{
-		{"no writes", 0, 100 * mib, 0, minDutyCycle},
-		{"very light writes", mib, 100 * mib, 0, minDutyCycle},
-		{"light writes get twice the break-even share", 20 * mib, 100 * mib, 0, 0.4},
-		{"light writes, memtables half full", 20 * mib, 100 * mib, 0.5, 0.8},
-		{"writes at half the flush rate", 50 * mib, 100 * mib, 0, 1},
-		{"no writes, memtables half full", 0, 100 * mib, 0.5, 2 * minDutyCycle},
-		{"memtables full", 0, 100 * mib, 1, 1},
-	} {
-		t.Run(c.name, func(t *testing.T) { require.InDelta(t, c.share, dutyCycle(c.writes, c.rate, c.backlog), 1e-9) })
-	}
-}
-
-// TestPacer checks that work done in 1 ms steps gets its duty cycle, and that the throughput
-// estimate excludes the pauses.
-func TestPacer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := openLimited(t, 0)
-		defer db.Close()
-		for _, share := range []float64{0.1, 0.5, 0.9, 1} {
-			c := newPacer(db, db.throughput.beginFlush(1000<<20, 1000))
-			started := time.Now()
-			for range 1000 { // 1 MiB per step
-				time.Sleep(time.Millisecond)
-				db.throughput.advance(c.task, 1)
-				require.NoError(t, c.pause(t.Context(), func() float64 { return share }))
-			}
-			require.InEpsilon(t, 1/share, time.Since(started).Seconds(), 0.02, "duty cycle %v", share)
-			require.InEpsilon(t, 1000<<20, db.throughput.flush.rate(time.Now()), 0.25, "duty cycle %v", share)
-			db.throughput.end(c.task, 0, nil)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		c := newPacer(db, db.throughput.beginFlush(1, 1))
-		time.Sleep(time.Second)
-		require.ErrorIs(t, c.pause(ctx, func() float64 { return 0.1 }), context.Canceled)
-	})
-}
 
 // TestPaceCompactions checks that compactions and Verify are paced only with the option, and only
 // while there are reads or writes.
 func TestPaceCompactions(t *testing.T) {
-	for paced, share := range map[bool]float64{false: 1, true: minDutyCycle} {
+	for paced, share := range map[bool]float64{false: 1, true: pacing.MinDutyCycle} {
 		synctest.Test(t, func(t *testing.T) {
 			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: paced})
 			require.NoError(t, err)
 			defer db.Close()
 			require.NoError(t, db.Put([]byte("key"), nil, nil))
-			time.Sleep(sampleInterval)
+			time.Sleep(pacing.SampleInterval)
 			db.sampleLoad()
 			require.Equal(t, share, db.compactionDutyCycle())
 			require.Equal(t, share, db.verifyShare())
-			time.Sleep(sampleInterval)
+			time.Sleep(pacing.SampleInterval)
 			db.sampleLoad()
 			require.Equal(t, 1.0, db.compactionDutyCycle(), "an idle database must not pace compactions")
 			require.Equal(t, 1.0, db.verifyShare())
@@ -102,7 +57,7 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			for _, key := range []string{"a", "b", "c", "d", "e"} {
 				require.NoError(t, db.Put([]byte(key), value, nil))
 			}
-			time.Sleep(sampleInterval)
+			time.Sleep(pacing.SampleInterval)
 			switch load {
 			case "writes and reads":
 				blockReads("old")
@@ -110,7 +65,7 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 				blockReads("a")
 			case "nothing":
 				db.sampleLoad()
-				time.Sleep(sampleInterval)
+				time.Sleep(pacing.SampleInterval)
 			}
 			require.NoError(t, db.Flush())
 			blockReads("e") // loads the index and the filter, and no earlier block
@@ -139,7 +94,7 @@ func TestSmallFamilyStaysCached(t *testing.T) {
 				require.NoError(t, put(key(i), value, nil))
 			}
 			for range 2 { // until the database counts as idle
-				time.Sleep(sampleInterval)
+				time.Sleep(pacing.SampleInterval)
 				db.sampleLoad()
 			}
 			require.NoError(t, db.Flush())

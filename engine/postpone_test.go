@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // TestBulkWritesPostponeL0 fills L0 with overlapping tables. Whether the writes count as bulk
@@ -37,9 +38,8 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 			synctest.Wait()
 		}},
 		"the debt delays writes": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
-			db.limiter.mu.Lock()
-			db.limiter.backlog = 1
-			db.limiter.mu.Unlock()
+			user, compacted := db.writeStats.compactionCost()
+			db.limiter.Sample(user, compacted, false, 0, 1, time.Now())
 			db.scheduler.schedule()
 			synctest.Wait()
 		}},
@@ -51,13 +51,8 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				db, err := Open("db", opts)
 				require.NoError(t, err)
 				defer func() { require.NoError(t, db.Close()) }()
-				db.throughput.mu.Lock()
-				db.throughput.drain = newEWMARate(c.drainRate, drainRateWindow)
-				db.throughput.mu.Unlock()
-				db.limiter.mu.Lock()
-				db.limiter.writes = newEWMARate(8*idleWriteRate, writeRateWindow)
-				db.limiter.writes.begin(time.Now())
-				db.limiter.mu.Unlock()
+				db.throughput.AssumeDrainRate(c.drainRate)
+				db.limiter.AssumeWriteRate(8*pacing.IdleWriteRate, time.Now())
 				flushes := func() int64 {
 					db.mu.Lock()
 					defer db.mu.Unlock()

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"math"
 	"math/rand/v2"
 	"sync"
 	"testing"
@@ -14,46 +13,6 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
-
-func TestCompactionLimit(t *testing.T) {
-	const mib = 1 << 20
-	for _, c := range []struct {
-		name string
-		load limiterInputs
-		mib  float64
-	}{
-		{"no writes", limiterInputs{writeAmp: 5}, math.Inf(1)},
-		{"very light writes", limiterInputs{writeRate: mib / 2, writeAmp: 5}, math.Inf(1)},
-		{"light writes get the minimum rate", limiterInputs{writeRate: 2 * mib, writeAmp: 5}, 64},
-		{"1.5 times the break-even rate", limiterInputs{writeRate: 100 * mib, writeAmp: 4}, 600},
-		{"write amplification not measured yet", limiterInputs{writeRate: 100 * mib}, 300},
-		{"backlog halfway to delaying writes", limiterInputs{writeRate: 100 * mib, writeAmp: 4, backlog: 0.5}, 1200},
-		{"writes are being delayed", limiterInputs{writeRate: 100 * mib, writeAmp: 4, backlog: 1}, math.Inf(1)},
-		{"fixed rate", limiterInputs{fixedRate: 10 * mib, writeRate: 100 * mib, writeAmp: 4, backlog: 1}, 10},
-	} {
-		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.mib*mib, c.load.limit()) })
-	}
-}
-
-// TestLimiterFollowsTheLoad checks that the adaptive limit applies while there are writes and is
-// lifted when they stop.
-func TestLimiterFollowsTheLoad(t *testing.T) {
-	now := time.Unix(0, 0)
-	l := newRateLimiter(now)
-	require.Zero(t, l.take(math.MaxInt, false, now), "there must be no limit before the first write")
-	user := int64(0)
-	for range 50 {
-		now = now.Add(sampleInterval)
-		require.True(t, l.sampleDue(now))
-		user += 10 << 20 // 100 MiB/s
-		l.sample(user, 3*user, false, 0, 0, now)
-	}
-	require.InDelta(t, 450<<20, l.rate, 5<<20)
-	require.False(t, l.sampleDue(now))
-	now = now.Add(sampleInterval)
-	l.sample(user, 3*user, false, 0, 0, now)
-	require.True(t, math.IsInf(l.rate, 1), "the limit must be lifted when writes stop")
-}
 
 // TestLimiterOrder checks that L0 compactions are served first and that the total rate is
 // respected.
@@ -67,7 +26,7 @@ func TestLimiterOrder(t *testing.T) {
 		for level := range took {
 			wg.Go(func() {
 				plan := &compaction.Plan{Inputs: []compaction.Input{{Level: level}}}
-				limiter := db.newCompactionLimiter(plan, db.throughput.beginCompaction(plan))
+				limiter := db.newCompactionLimiter(plan, db.throughput.BeginCompaction(plan))
 				for range 40 {
 					if err := limiter.Wait(t.Context(), 64<<10); err != nil {
 						t.Error(err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // The read path.
@@ -61,7 +62,7 @@ type readState struct {
 	debtOnce  sync.Once // guards debtBytes
 	debtBytes int64
 
-	spaceOnce    sync.Once // guards spaceBacklog
+	spaceOnce    sync.Once // guards pacing.SpaceBacklog
 	spaceBacklog float64
 
 	refs atomic.Int64 // never rises again once it reaches 0
@@ -129,11 +130,11 @@ func (rs *readState) debt() int64 {
 	return rs.debtBytes
 }
 
-// space returns the spaceBacklog of this version.
+// space returns the pacing.SpaceBacklog of this version.
 func (rs *readState) space() float64 {
 	rs.spaceOnce.Do(func() {
-		total, last := treeBytes(rs.version)
-		rs.spaceBacklog = spaceBacklog(total, last, rs.family.db.budget.flushBytes())
+		total, last := pacing.TreeBytes(rs.version)
+		rs.spaceBacklog = pacing.SpaceBacklog(total, last, rs.family.db.budget.flushBytes())
 	})
 	return rs.spaceBacklog
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
 
@@ -28,7 +29,7 @@ const surveyBudget = 16 << 10
 // Writes are heavy if they reach heavyBytes within heavyTicks.
 const (
 	heavyTicks = 3
-	heavyBytes = heavyTicks * idleWriteRate
+	heavyBytes = heavyTicks * pacing.IdleWriteRate
 )
 
 // reclaimer holds the state that the surveys of all families share.

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // scheduler decides when flushes, compactions and purges start, divides the workers among them, and
@@ -112,7 +114,7 @@ func (s *scheduler) waitUntil(ctx context.Context, done func() bool) {
 }
 
 // sleep blocks for d or until s.ctx is done.
-func (s *scheduler) sleep(d time.Duration) { _ = sleepContext(s.ctx, d) }
+func (s *scheduler) sleep(d time.Duration) { _ = pacing.Sleep(s.ctx, d) }
 
 // beginWork adds the caller to s.workers, unless s.ctx is done.
 func (s *scheduler) beginWork() bool {

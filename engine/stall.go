@@ -7,15 +7,14 @@ import (
 	"math"
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
-// Causes of write stalls, as reported in StallMetrics and StallInfo.
+// Causes of write stalls, as reported in StallMetrics and StallInfo. Package pacing has the others.
 const (
-	stallMemtables = "memtables"
-	stallL0        = "l0files"
-	stallDebt      = "debt"
-	stallWAL       = "wal"
-	stallIngest    = "ingest"
+	stallWAL    = "wal"
+	stallIngest = "ingest"
 )
 
 // stallTracker records write stalls and holds the state of the write delay.
@@ -59,8 +58,6 @@ const (
 	minWriteDelay = 16 * time.Millisecond
 	// recheckInterval is the time after which a delayed write re-evaluates the allowed rate.
 	recheckInterval = 2 * time.Millisecond
-	// timerGranularity is the shortest useful sleep.
-	timerGranularity = time.Millisecond
 )
 
 // makeRoom applies backpressure to c and then rotates the memtable if c's batch does not fit. The
@@ -134,7 +131,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		}
 		now := time.Now()
 		if !waiting {
-			waiting, tolerated = true, timerGranularity
+			waiting, tolerated = true, pacing.TimerGranularity
 			db.stall.begin(cause)
 		}
 		if since.IsZero() {
@@ -183,67 +180,59 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	db.reserveMemtables(groups)
 	p := db.writeController(groups)
 	if db.disk.compactionBlocked.Load() { // the backlog would stall the deletes that free space
-		p.debtBacklog = 0
+		p.DebtBacklog = 0
 		if s := db.scheduler.state(); s.compacting == 0 || s.compactErr != nil {
-			p.runBacklog = 0
+			p.RunBacklog = 0
 		}
 	}
-	limit, cause = p.rate()
+	limit, cause = p.Rate()
 	immutable := groups[1:]
 	atLimit := len(immutable) >= db.budget.maxImmutable || immutable.walExcess() >= stopWALExcess
 	if (atLimit && !db.budget.fits(groups[0], n)) || (len(immutable) > 0 && db.pool.exceeds(poolStop)) {
-		limit, cause = 0, stallMemtables
+		limit, cause = 0, pacing.StallMemtables
 	}
-	if limit == 0 || p.runBacklog == 1 {
+	if limit == 0 || p.RunBacklog == 1 {
 		err = db.scheduler.state().err()
 	}
 	return limit, cause, err
 }
 
-// writeController measures the backlog of flushes and compactions. The column family with the
-// largest backlog counts.
-func (db *DB) writeController(groups memtableGroups) (p writeController) {
-	now := time.Now()
-	db.throughput.mu.Lock()
-	flushProgress := 0.0 // completed fraction of the L0 table that is being flushed
-	if t := db.throughput.flushing; t != nil {
-		size := float64(db.budget.memtable)
-		held := size*float64(len(groups)-1) + float64(groups[0].Bytes())
-		all := size * float64(1+db.budget.maxImmutable)
-		left := t.remaining()
-		flushProgress = 1 - left/t.bytes
-		p.memtableBacklog = (held - t.bytes + left) / all
-		p.memtableFree = max(0, all-held)
-		p.flushRemaining = max(1, left)
-		p.sinceProgress = db.throughput.flush.sinceUpdate(now)
-		p.flushRate = db.throughput.flush.rate(now)
-	}
-	p.drainRate = db.throughput.drain.rate(now)
-	db.throughput.mu.Unlock()
-
+// pacing.WriteController measures the backlog of flushes and compactions. The column family with
+// the largest backlog counts.
+func (db *DB) writeController(groups memtableGroups) pacing.WriteController {
+	size := float64(db.budget.memtable)
+	held := size*float64(len(groups)-1) + float64(groups[0].Bytes())
+	p, flushProgress := db.throughput.Measure(held, size*float64(1+db.budget.maxImmutable))
 	for _, f := range db.families.all() {
 		if rs := f.readState.Load(); rs != nil { // backlog reads no file, so it needs no reference
 			runs, debt := rs.backlog(flushProgress)
-			p.runBacklog, p.debtBacklog = max(p.runBacklog, runs), max(p.debtBacklog, debt)
+			p.RunBacklog, p.DebtBacklog = max(p.RunBacklog, runs), max(p.DebtBacklog, debt)
 		}
 	}
 	return p
 }
 
-// backlog returns writeController.runBacklog and debtBacklog for one column family.
+func (c Compaction) runLimits() pacing.RunLimits {
+	if c == Leveled {
+		return pacing.RunLimits{Slow: 12, Stop: 36}
+	}
+	return pacing.RunLimits{Slow: 12, Stop: 16, AllLevels: true}
+}
+
+// backlog returns pacing.WriteController.RunBacklog and DebtBacklog for one column family.
 func (rs *readState) backlog(flushProgress float64) (runs, debt float64) {
 	db, policy := rs.family.db, rs.family.settings.compaction
 	if d := db.damage.set(); len(d.Tables(rs.version)) > 0 {
 		// Count only the L0 tables above the damage, because compactions cannot reduce the rest.
 		limits := Leveled.runLimits()
-		return fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.slow), float64(limits.stop)), 0
+		return pacing.Fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.Slow), float64(limits.Stop)), 0
 	}
-	runs = policy.runLimits().backlog(rs.version, flushProgress)
+	runs = policy.runLimits().Backlog(rs.version, flushProgress)
 	if policy != Leveled {
 		debt = rs.space()
 	} else if runs == 0 { // otherwise L0 alone sets the rate, so skip computing the debt
 		flush := float64(db.budget.flushBytes())
-		debt = fraction(float64(rs.debt()), debtSlow*flush, debtStop*flush)
+		debt = pacing.Fraction(float64(rs.debt()), pacing.DebtSlow*flush, pacing.DebtStop*flush)
 	}
 	return runs, debt
 }
@@ -307,9 +296,9 @@ func stallAdvice(cause string) string {
 	switch cause {
 	case stallWAL:
 		return "the disk cannot keep up with the WAL: use a faster disk or write more slowly"
-	case stallMemtables:
+	case pacing.StallMemtables:
 		return "flushes cannot keep up with writes: use a faster disk or raise MemoryBudget to allow more memtables"
-	case stallL0, stallDebt:
+	case pacing.StallL0, pacing.StallDebt:
 		return "compactions cannot keep up with writes: raise CompactionThreads, use a faster disk or cheaper Compression, or write more slowly"
 	case stallIngest:
 		return "ingested tables overlap recent writes, which forces a flush: ingest into key ranges that are not being written"

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -408,7 +409,7 @@ func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
 	if limited := p.count(n); limited > 0 && p.rate > 0 {
 		p.due = p.due.Add(time.Duration(float64(limited) / (float64(p.rate) * p.share()) * float64(time.Second)))
 		if wait := time.Until(p.due); wait > 0 {
-			_ = sleepContext(p.ctx, wait) // reported below
+			_ = pacing.Sleep(p.ctx, wait) // reported below
 		}
 	}
 	if p.ctx.Err() != nil {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
 // openThrottled returns a database whose L0 is full and never compacted, so that it limits writes
@@ -18,12 +20,13 @@ func openThrottled(t *testing.T, maxStall time.Duration) (db *DB, bytesPerSecond
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	db.scheduler.pauseCompactions()
-	for range Leveled.runLimits().stop {
+	for range Leveled.runLimits().Stop {
 		require.NoError(t, db.Put([]byte("key"), nil, nil))
 		require.NoError(t, db.Flush())
 	}
 	db.stall.uncheckedBytes = 0 // the writes above were too small to trigger a check of the backlog
-	return db, initialDrainRate * rateFactor(1)
+	rate, _ := pacing.WriteController{RunBacklog: 1, DrainRate: pacing.InitialDrainRate}.Rate()
+	return db, rate
 }
 
 // TestGroupsObeyTheWriteRate checks that the bytes of a group's followers are delayed too.
@@ -60,9 +63,7 @@ func TestDeferredDelayIsBelowMaxStall(t *testing.T) {
 		db, _ := openThrottled(t, 10*time.Millisecond)
 		for i := range 50 {
 			if i == 25 {
-				db.throughput.mu.Lock()
-				db.throughput.drain = newEWMARate(initialDrainRate/30, drainRateWindow)
-				db.throughput.mu.Unlock()
+				db.throughput.AssumeDrainRate(pacing.InitialDrainRate / 30)
 			}
 			require.NoError(t, db.Put([]byte("key"), make([]byte, 30), nil))
 		}

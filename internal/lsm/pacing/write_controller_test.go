@@ -1,4 +1,4 @@
-package engine
+package pacing
 
 import (
 	"math"
@@ -12,42 +12,42 @@ import (
 
 func TestWriteController(t *testing.T) {
 	const mib = 1 << 20
-	calm := writeController{flushRate: 100 * mib, drainRate: 40 * mib}
-	with := func(change func(*writeController)) writeController {
+	calm := WriteController{FlushRate: 100 * mib, DrainRate: 40 * mib}
+	with := func(change func(*WriteController)) WriteController {
 		p := calm
 		change(&p)
 		return p
 	}
 	for _, c := range []struct {
 		name  string
-		p     writeController
+		p     WriteController
 		mib   float64 // expected rate in MiB/s
 		cause string
 	}{
 		{"no backlog", calm, math.Inf(1), ""},
 		{"flush running, memtables mostly free",
-			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.1, 448*mib, 64*mib }), 700, stallMemtables},
+			with(func(p *WriteController) { p.MemtableBacklog, p.MemtableFree, p.FlushRemaining = 0.1, 448*mib, 64*mib }), 700, StallMemtables},
 		{"memtables half full: the flush rate",
-			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.5, 256*mib, 256*mib }), 100, stallMemtables},
+			with(func(p *WriteController) { p.MemtableBacklog, p.MemtableFree, p.FlushRemaining = 0.5, 256*mib, 256*mib }), 100, StallMemtables},
 		{"free space must last until the flush ends",
-			with(func(p *writeController) { p.memtableBacklog, p.memtableFree, p.flushRemaining = 0.5, 64*mib, 256*mib }), 25, stallMemtables},
+			with(func(p *WriteController) { p.MemtableBacklog, p.MemtableFree, p.FlushRemaining = 0.5, 64*mib, 256*mib }), 25, StallMemtables},
 		{"a flush without progress may take as long again",
-			with(func(p *writeController) {
-				p.memtableBacklog, p.memtableFree, p.flushRemaining, p.sinceProgress = 0.1, 64*mib, 1, 2
-			}), 32, stallMemtables},
+			with(func(p *WriteController) {
+				p.MemtableBacklog, p.MemtableFree, p.FlushRemaining, p.SinceProgress = 0.1, 64*mib, 1, 2
+			}), 32, StallMemtables},
 		{"memtables full",
-			with(func(p *writeController) { p.memtableBacklog, p.flushRemaining = 0.9, 64*mib }), 0, stallMemtables},
-		{"small run backlog", with(func(p *writeController) { p.runBacklog = 0.1 }), 360, stallL0},
-		{"run backlog at one half: the drain rate", with(func(p *writeController) { p.runBacklog = 0.5 }), 40, stallL0},
-		{"runs at the limit: still above zero", with(func(p *writeController) { p.runBacklog = 1 }), 40. / 49, stallL0},
-		{"debt backlog at three quarters", with(func(p *writeController) { p.debtBacklog = 0.75 }), 40. / 3, stallDebt},
+			with(func(p *WriteController) { p.MemtableBacklog, p.FlushRemaining = 0.9, 64*mib }), 0, StallMemtables},
+		{"small run backlog", with(func(p *WriteController) { p.RunBacklog = 0.1 }), 360, StallL0},
+		{"run backlog at one half: the drain rate", with(func(p *WriteController) { p.RunBacklog = 0.5 }), 40, StallL0},
+		{"runs at the limit: still above zero", with(func(p *WriteController) { p.RunBacklog = 1 }), 40. / 49, StallL0},
+		{"debt backlog at three quarters", with(func(p *WriteController) { p.DebtBacklog = 0.75 }), 40. / 3, StallDebt},
 		{"the lowest rate applies",
-			with(func(p *writeController) {
-				p.memtableBacklog, p.memtableFree, p.flushRemaining, p.runBacklog, p.debtBacklog = 0.5, 256*mib, 256*mib, 0.8, 0.5
-			}), 10, stallL0},
+			with(func(p *WriteController) {
+				p.MemtableBacklog, p.MemtableFree, p.FlushRemaining, p.RunBacklog, p.DebtBacklog = 0.5, 256*mib, 256*mib, 0.8, 0.5
+			}), 10, StallL0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			rate, cause := c.p.rate()
+			rate, cause := c.p.Rate()
 			require.Equal(t, c.cause, cause)
 			if math.IsInf(c.mib, 1) {
 				require.True(t, math.IsInf(rate, 1))
@@ -63,7 +63,7 @@ func TestWriteController(t *testing.T) {
 func TestWriteRateFallsSmoothly(t *testing.T) {
 	last := math.Inf(1)
 	for x := 0.001; x < 1; x += 0.001 {
-		rate, _ := writeController{runBacklog: x, drainRate: 1000}.rate()
+		rate, _ := WriteController{RunBacklog: x, DrainRate: 1000}.Rate()
 		require.LessOrEqual(t, rate, last)
 		if x > 0.01 && x < 0.97 {
 			require.Greater(t, rate, last*0.85, "the rate jumps at backlog %g", x)
@@ -87,12 +87,12 @@ func TestSpaceBacklog(t *testing.T) {
 		{2200, 1000, 1},
 		{9000, 1000, 1},
 	} {
-		require.InDelta(t, c.share, spaceBacklog(c.total, c.last, flush), 1e-9, "total %d, last level %d", c.total, c.last)
+		require.InDelta(t, c.share, SpaceBacklog(c.total, c.last, flush), 1e-9, "total %d, last level %d", c.total, c.last)
 	}
 	v := &manifest.Version{}
 	v.Levels[0] = []*manifest.Table{{Size: 10}, {Size: 20}}
 	v.Levels[6] = []*manifest.Table{{Size: 300}}
-	total, last := treeBytes(v)
+	total, last := TreeBytes(v)
 	require.Equal(t, [2]int64{330, 300}, [2]int64{total, last})
 }
 

@@ -1,4 +1,4 @@
-package engine
+package pacing
 
 import (
 	"context"
@@ -18,11 +18,11 @@ type limiterInputs struct {
 }
 
 // Parameters of the adaptive limit. Rates are in bytes per second. Compactions are unlimited while
-// the application writes less than idleWriteRate, and are never limited to less than
+// the application writes less than IdleWriteRate, and are never limited to less than
 // minCompactionRate. minWriteAmp is a floor for the measured write amplification, which starts at
 // 0.
 const (
-	idleWriteRate     = 1 << 20
+	IdleWriteRate     = 1 << 20
 	minCompactionRate = 64 << 20
 	minWriteAmp       = 2
 	headroom          = 1.5 // margin over the break-even rate, so that compaction debt shrinks
@@ -35,16 +35,16 @@ func (l limiterInputs) limit() float64 {
 	switch {
 	case l.fixedRate > 0:
 		return l.fixedRate
-	case l.writeRate < idleWriteRate || l.backlog >= 1:
+	case l.writeRate < IdleWriteRate || l.backlog >= 1:
 		return math.Inf(1)
 	}
 	return max(minCompactionRate, headroom*l.writeRate*max(minWriteAmp, l.writeAmp)/(1-l.backlog))
 }
 
-// rateLimiter is a token bucket for the bytes that compactions write. It serves L0 compactions
+// RateLimiter is a token bucket for the bytes that compactions write. It serves L0 compactions
 // first, because an L0 backlog slows reads and then writes. Flushes bypass it, because they free
 // memory for new writes. It also holds the latest sample of the load.
-type rateLimiter struct {
+type RateLimiter struct {
 	mu         sync.Mutex // guards the fields below
 	rate       float64    // bytes per second
 	tokens     float64    // bytes that may be written now; negative if overdrawn
@@ -58,23 +58,32 @@ type rateLimiter struct {
 	backlog    float64 // limiterInputs.backlog at lastSample
 }
 
-// The load is sampled every sampleInterval, and the write rate is averaged over writeRateWindow.
+// The load is sampled every SampleInterval, and the write rate is averaged over writeRateWindow.
 // The bucket holds at most maxBurst worth of tokens.
 const (
-	sampleInterval  = 100 * time.Millisecond
+	SampleInterval  = 100 * time.Millisecond
 	writeRateWindow = time.Second
 	maxBurst        = 50 * time.Millisecond
 )
 
-func newRateLimiter(now time.Time) *rateLimiter {
-	l := &rateLimiter{rate: math.Inf(1), lastRefill: now, writes: newEWMARate(0, writeRateWindow)}
-	l.writes.begin(now)
+// NewRateLimiter returns a limiter that has no limit until its first sample.
+func NewRateLimiter(now time.Time) *RateLimiter {
+	l := &RateLimiter{rate: math.Inf(1), lastRefill: now}
+	l.AssumeWriteRate(0, now)
 	return l
+}
+
+// AssumeWriteRate restarts the average of the application's writes at rate bytes per second.
+func (l *RateLimiter) AssumeWriteRate(rate float64, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writes = newEWMARate(rate, writeRateWindow)
+	l.writes.begin(now)
 }
 
 // take consumes n tokens and returns 0 if the caller may write now. Otherwise it consumes nothing
 // and returns how long to wait before retrying.
-func (l *rateLimiter) take(n int, fromL0 bool, now time.Time) (wait time.Duration) {
+func (l *RateLimiter) take(n int, fromL0 bool, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if math.IsInf(l.rate, 1) {
@@ -87,19 +96,19 @@ func (l *rateLimiter) take(n int, fromL0 bool, now time.Time) (wait time.Duratio
 		l.tokens -= float64(n)
 		return 0
 	}
-	return min(sampleInterval, timerGranularity+time.Duration(max(0, -l.tokens)/l.rate*float64(time.Second)))
+	return min(SampleInterval, TimerGranularity+time.Duration(max(0, -l.tokens)/l.rate*float64(time.Second)))
 }
 
-// sampleDue reports whether it is time to call sample again.
-func (l *rateLimiter) sampleDue(now time.Time) bool {
+// SampleDue reports whether it is time to call sample again.
+func (l *RateLimiter) SampleDue(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return now.Sub(l.lastSample) >= sampleInterval
+	return now.Sub(l.lastSample) >= SampleInterval
 }
 
-// sample recomputes the rate. user and compacted are the total bytes written so far by the
+// Sample recomputes the rate. user and compacted are the total bytes written so far by the
 // application and by compactions. read is whether there were reads since the last sample.
-func (l *rateLimiter) sample(user, compacted int64, read bool, fixed, backlog float64, now time.Time) {
+func (l *RateLimiter) Sample(user, compacted int64, read bool, fixed, backlog float64, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	newBytes := user - l.userBytes
@@ -113,14 +122,14 @@ func (l *rateLimiter) sample(user, compacted int64, read bool, fixed, backlog fl
 	l.rate = inputs.limit()
 }
 
-// lastLoad returns the results of the last sample.
-func (l *rateLimiter) lastLoad() (writes, backlog float64, busy bool) {
+// LastLoad returns the results of the last sample.
+func (l *RateLimiter) LastLoad() (writes, backlog float64, busy bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.writes.rate(l.lastSample), l.backlog, l.busy
 }
 
-func (l *rateLimiter) addL0Waiters(n int) {
+func (l *RateLimiter) addL0Waiters(n int) {
 	l.mu.Lock()
 	l.l0Waiters += n
 	l.mu.Unlock()
@@ -129,24 +138,28 @@ func (l *rateLimiter) addL0Waiters(n int) {
 // compactionLimiter is the compaction.Limiter of one compaction. It applies both the duty cycle and
 // the shared rate limit.
 type compactionLimiter struct {
-	pacer
-	fromL0 bool // the compaction has L0 inputs
+	pacer      *pacer
+	shared     *RateLimiter
+	sampleLoad func()
+	fromL0     bool // the compaction has L0 inputs
 }
 
-func (db *DB) newCompactionLimiter(plan *compaction.Plan, task *task) *compactionLimiter {
-	return &compactionLimiter{pacer: newPacer(db, task), fromL0: plan.Inputs[0].Level == 0}
+// ForCompaction returns the limiter for one run of plan. Before it takes tokens, it calls
+// sampleLoad, which must call Sample if that is due.
+func (l *RateLimiter) ForCompaction(plan *compaction.Plan, p *pacer, sampleLoad func()) compaction.Limiter {
+	return &compactionLimiter{pacer: p, shared: l, sampleLoad: sampleLoad, fromL0: plan.Inputs[0].Level == 0}
 }
 
 // Wait blocks until the compaction may write n more bytes. It returns early with an error if ctx is
 // done.
 func (t *compactionLimiter) Wait(ctx context.Context, n int) error {
-	l := t.db.limiter
-	if err := t.pause(ctx, t.db.compactionDutyCycle); err != nil || n == 0 {
+	l := t.shared
+	if err := t.pacer.Wait(ctx, n); err != nil || n == 0 {
 		return err
 	}
-	defer t.restart()
+	defer t.pacer.restart()
 	for waiting := false; ; waiting = true {
-		t.db.sampleLoad()
+		t.sampleLoad()
 		wait := l.take(n, t.fromL0, time.Now())
 		if wait == 0 {
 			return nil
@@ -155,42 +168,14 @@ func (t *compactionLimiter) Wait(ctx context.Context, n int) error {
 			l.addL0Waiters(1)
 			defer l.addL0Waiters(-1)
 		}
-		if err := sleepContext(ctx, wait); err != nil {
+		if err := Sleep(ctx, wait); err != nil {
 			return err
 		}
 	}
 }
 
-// sampleLoad measures the load and updates the rate limiter, at most once per sampleInterval.
-func (db *DB) sampleLoad() {
-	now := time.Now()
-	if !db.limiter.sampleDue(now) {
-		return
-	}
-	states, err := db.loadReadStates()
-	if err != nil {
-		return // the database is closing
-	}
-	defer states.unref()
-	backlog := 0.0
-	for _, rs := range states {
-		policy := rs.family.settings.compaction
-		limits := policy.runLimits()
-		backlog = max(backlog, fraction(float64(limits.count(rs.version)), float64(limits.slow)/3, float64(limits.slow)))
-		if policy == Leveled {
-			backlog = max(backlog, fraction(float64(rs.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
-		}
-	}
-	gets := db.reads.gets.Load()
-	recentGets := db.reads.lastGets.Swap(gets) != gets
-	db.reads.recentGets.Store(recentGets)
-	read := recentGets || db.openIterators.Load() > 0
-	user, compacted := db.writeStats.compactionCost()
-	db.limiter.sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
-}
-
-// sleepContext blocks for d. If ctx is done first, it returns the context's cause.
-func sleepContext(ctx context.Context, d time.Duration) error {
+// Sleep blocks for d. If ctx is done first, it returns the context's cause.
+func Sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -1,4 +1,4 @@
-package engine
+package pacing
 
 import (
 	"math"
@@ -72,41 +72,61 @@ func (s *ewmaRate) rate(now time.Time) float64 {
 // The initial estimates in bytes per second, and the averaging windows.
 const (
 	initialFlushRate, flushRateWindow = 128 << 20, 2 * time.Second
-	initialDrainRate, drainRateWindow = 64 << 20, 10 * time.Second
+	InitialDrainRate, drainRateWindow = 64 << 20, 10 * time.Second
 )
 
-// throughput estimates the speed of flushes and compactions. Both are measured in memtable bytes,
+// Throughput estimates the speed of flushes and compactions. Both are measured in memtable bytes,
 // so that they are comparable with the rate of incoming writes.
-type throughput struct {
+type Throughput struct {
 	mu       sync.Mutex // guards the fields below
 	flush    ewmaRate
 	drain    ewmaRate // bytes moved out of L0, over the time that any compaction is running
-	flushing *task    // the running flush, or nil
+	flushing *Task    // the running flush, or nil
 
 	flushedIn, flushedOut float64 // total memtable bytes flushed, and table bytes produced
 }
 
-// task tracks the progress of one flush or compaction.
-type task struct {
+// Task tracks the progress of one flush or compaction.
+type Task struct {
+	owner         *Throughput
 	rate          *ewmaRate
 	bytes         float64
 	entries, read uint64 // input entries in total, and read so far
 }
 
-func newThroughput() throughput {
-	return throughput{flush: newEWMARate(initialFlushRate, flushRateWindow), drain: newEWMARate(initialDrainRate, drainRateWindow)}
+// NewThroughput returns the initial estimates.
+func NewThroughput() *Throughput {
+	p := &Throughput{flush: newEWMARate(initialFlushRate, flushRateWindow)}
+	p.AssumeDrainRate(InitialDrainRate)
+	return p
 }
 
-func (p *throughput) beginFlush(bytes int64, entries uint64) *task {
+// AssumeDrainRate restarts the estimate for compactions at rate bytes per second. None may be
+// running.
+func (p *Throughput) AssumeDrainRate(rate float64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.drain = newEWMARate(rate, drainRateWindow)
+}
+
+// DrainRate returns the bytes per second that compactions move out of L0.
+func (p *Throughput) DrainRate() float64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.drain.rate(time.Now())
+}
+
+// BeginFlush starts a task for the flush of memtables with the given size and number of entries.
+func (p *Throughput) BeginFlush(bytes int64, entries uint64) *Task {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.flushing = p.begin(&p.flush, float64(max(1, bytes)), entries)
 	return p.flushing
 }
 
-// beginCompaction starts a task for plan. Only the bytes that plan moves out of L0 or merges
+// BeginCompaction starts a task for plan. Only the bytes that plan moves out of L0 or merges
 // within it count, converted to memtable bytes.
-func (p *throughput) beginCompaction(plan *compaction.Plan) *task {
+func (p *Throughput) BeginCompaction(plan *compaction.Plan) *Task {
 	var l0 float64
 	var entries uint64
 	for _, in := range plan.Inputs {
@@ -125,19 +145,19 @@ func (p *throughput) beginCompaction(plan *compaction.Plan) *task {
 	return p.begin(&p.drain, l0, entries)
 }
 
-func (p *throughput) begin(s *ewmaRate, bytes float64, entries uint64) *task {
+func (p *Throughput) begin(s *ewmaRate, bytes float64, entries uint64) *Task {
 	s.begin(time.Now())
-	return &task{rate: s, bytes: bytes, entries: max(1, entries)}
+	return &Task{owner: p, rate: s, bytes: bytes, entries: max(1, entries)}
 }
 
-// advance records that t has read the given number of additional entries.
-func (p *throughput) advance(t *task, entries uint64) {
+// Advance records that t has read the given number of additional entries.
+func (p *Throughput) Advance(t *Task, entries uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.advance(entries)
 }
 
-func (t *task) advance(entries uint64) {
+func (t *Task) advance(entries uint64) {
 	entries = min(entries, t.entries-t.read)
 	t.read += entries
 	t.rate.add(t.bytes*float64(entries)/float64(t.entries), time.Now())
@@ -145,7 +165,7 @@ func (t *task) advance(entries uint64) {
 
 // excludePause records that t is about to pause for d, so that the pause does not lower the
 // estimate.
-func (p *throughput) excludePause(t *task, d time.Duration) {
+func (p *Throughput) excludePause(t *Task, d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := t.rate
@@ -153,10 +173,10 @@ func (p *throughput) excludePause(t *task, d time.Duration) {
 }
 
 // remaining returns the bytes that t has not read yet.
-func (t *task) remaining() float64 { return t.bytes * float64(t.entries-t.read) / float64(t.entries) }
+func (t *Task) remaining() float64 { return t.bytes * float64(t.entries-t.read) / float64(t.entries) }
 
-// end records that t has finished. For a flush, tableBytes is the size of its output.
-func (p *throughput) end(t *task, tableBytes int64, err error) {
+// End records that t has finished. For a flush, tableBytes is the size of its output.
+func (p *Throughput) End(t *Task, tableBytes int64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil {
@@ -169,4 +189,23 @@ func (p *throughput) end(t *task, tableBytes int64, err error) {
 			p.flushedIn, p.flushedOut = p.flushedIn+t.bytes, p.flushedOut+float64(tableBytes)
 		}
 	}
+}
+
+// Measure returns a controller that lacks only the backlogs of the tree, and the completed fraction
+// of the L0 table that is being flushed. The memtables take held bytes of at most all.
+func (p *Throughput) Measure(held, all float64) (c WriteController, flushProgress float64) {
+	now := time.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if t := p.flushing; t != nil {
+		left := t.remaining()
+		flushProgress = 1 - left/t.bytes
+		c.MemtableBacklog = (held - t.bytes + left) / all
+		c.MemtableFree = max(0, all-held)
+		c.FlushRemaining = max(1, left)
+		c.SinceProgress = p.flush.sinceUpdate(now)
+		c.FlushRate = p.flush.rate(now)
+	}
+	c.DrainRate = p.drain.rate(now)
+	return c, flushProgress
 }

@@ -1,0 +1,68 @@
+// Package pacing balances the application's writes and the background work of a database.
+//
+//   - Throughput estimates the speed of flushes and compactions.
+//   - WriteController turns their backlog into an allowed write rate.
+//   - Pacer holds one flush or compaction to a duty cycle.
+//   - RateLimiter limits the bytes that all compactions together write.
+//
+// The package reads no state of the database. The engine passes its measurements in. Throughput,
+// Pacer and RateLimiter are safe for concurrent use.
+package pacing
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// MinDutyCycle is the lowest fraction of the time that paced work runs.
+	MinDutyCycle = 0.25
+	// TimerGranularity is the shortest useful sleep.
+	TimerGranularity = time.Millisecond
+	maxPause         = 10 * time.Millisecond
+)
+
+// DutyCycle returns the fraction of the time that background work should run. writes is the rate of
+// incoming writes and rate is the throughput of the work while it runs, both in bytes per second.
+// The result is twice the fraction needed to keep up, and rises as backlog goes from 0 to 1.
+func DutyCycle(writes, rate, backlog float64) float64 {
+	return min(1, max(MinDutyCycle, 2*writes/rate)/max(MinDutyCycle, 1-backlog))
+}
+
+// pacer holds one flush or compaction to a duty cycle by pausing it. It is the compaction.Limiter
+// of a flush, which has no limit on bytes.
+type pacer struct {
+	task  *Task
+	share func() float64 // returns the present duty cycle
+
+	mu   sync.Mutex // guards last
+	last time.Time  // end of the last pause
+}
+
+// NewPacer returns a pacer that lets t run for the fraction share() of the time.
+func NewPacer(t *Task, share func() float64) *pacer {
+	return &pacer{task: t, share: share, last: time.Now()}
+}
+
+// Wait sleeps long enough that the work since the last pause makes up the fraction share() of the
+// elapsed time, but at most maxPause. It defers pauses shorter than TimerGranularity until they add
+// up. It returns early with an error if ctx is done.
+func (p *pacer) Wait(ctx context.Context, _ int) error {
+	s := p.share()
+	p.mu.Lock()
+	d := min(maxPause, time.Duration(float64(time.Since(p.last))*(1-s)/s))
+	p.mu.Unlock()
+	if d < TimerGranularity {
+		return nil
+	}
+	defer p.restart()
+	p.task.owner.excludePause(p.task, d)
+	return Sleep(ctx, d)
+}
+
+func (p *pacer) restart() {
+	p.mu.Lock()
+	p.last = time.Now()
+	p.mu.Unlock()
+}
