@@ -32,7 +32,7 @@ const writerMetadataDivisor = 64
 // given bytes of metadata. It does not depend on the level, because a table can move to the last
 // level without being rewritten.
 func (db *DB) partitionSize(metadata int64) int {
-	if metadata <= db.budget.cache/partitionDivisor/max(1, db.pool.databases.Load()) {
+	if metadata <= db.budget.cache/partitionDivisor/max(1, db.pool.Databases.Load()) {
 		return 0
 	}
 	return cmp.Or(db.opts.tuning.partitionSize, metadataPartitionSize)
@@ -81,5 +81,5 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 // isSmallFamily reports whether a column family takes under half of the database and a quarter of
 // its memory. Such a family is typically an index, of which each block serves many keys.
 func (db *DB) isSmallFamily(version *manifest.Version) bool {
-	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, db.pool.share()/4)
+	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, db.pool.Share()/4)
 }

@@ -99,7 +99,7 @@ func TestRangeDeletesAreCompactedEarly(t *testing.T) {
 			for _, table := range db.TablesOfAllFamilies() {
 				tombstones += table.Stats.RangeDeletes
 			}
-			require.LessOrEqual(t, tombstones, db.pool.maxRangeDeletes())
+			require.LessOrEqual(t, tombstones, db.pool.MaxRangeDeletes())
 		}
 	}
 }

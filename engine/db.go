@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -27,7 +28,7 @@ type DB struct {
 	lock    vfs.Lock
 
 	cache           *cache.Cache
-	pool            poolMember
+	pool            memory.Member
 	tables          *tableCache
 	cumulativeStats cumulativeStats
 
@@ -185,7 +186,7 @@ func (db *DB) releaseFiles() {
 		db.released.Do(func() {
 			db.tables.close()
 			db.cache.Close()
-			db.pool.leave()
+			db.pool.Leave()
 			db.unrefDir()
 		})
 	}

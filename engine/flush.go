@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
@@ -127,7 +128,7 @@ func (db *DB) flushDue(eager bool) bool {
 	if len(groups) == 0 || db.walErrors.cause() != nil {
 		return false
 	}
-	return eager || len(groups) >= db.budget.memtablesPerFlush || db.pool.exceeds(poolFlush) ||
+	return eager || len(groups) >= db.budget.memtablesPerFlush || db.pool.Exceeds(memory.FlushThreshold) ||
 		groups.walExcess() >= maxWALExcess || slices.ContainsFunc(groups, func(g *memtableGroup) bool { return g.flushAtOnce })
 }
 
@@ -203,7 +204,7 @@ func (db *DB) flushMemtables() (err error) {
 	for _, g := range groups {
 		g.Unref()
 	}
-	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
+	db.pool.ResizeBlockCache(false)
 	db.releaseLogs(next)
 	tableBytes = db.reportFlush(infos, start)
 	db.surveyAfterFlush(tableBytes)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
@@ -59,7 +60,7 @@ func (db *DB) hasBulkWrites() bool {
 func (db *DB) flushDutyCycle() float64 {
 	db.sampleLoad()
 	writes, _, busy := db.limiter.LastLoad()
-	if !busy || db.scheduler.state().urgentFlushes > 0 || db.pool.exceeds(poolStop) {
+	if !busy || db.scheduler.state().urgentFlushes > 0 || db.pool.Exceeds(memory.StopThreshold) {
 		return 1
 	}
 	groups := db.loadMemtableGroups()

@@ -23,8 +23,8 @@ func (db *DB) maintenanceLoop() {
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
 		end := db.scheduler.beginMaintenance()
-		db.pool.chargeWAL(db.visibleSeq.Load())
-		db.pool.resizeBlockCache(db.loadMemtableGroups(), true)
+		db.pool.ChargeWAL(db.visibleSeq.Load())
+		db.pool.ResizeBlockCache(true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 			_ = db.flushIfPoolFull() // the WAL's error handler reports a failure
 			db.queue.stageMu.Unlock()

@@ -6,6 +6,8 @@ import (
 	"math/bits"
 	"runtime"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 )
 
 // addressableMemory returns the highest usable memory budget. A 32-bit process has 2 to 4 GiB of
@@ -40,7 +42,7 @@ type memoryBudget struct {
 const (
 	// maxFlushBytes limits the total size of the memtables that are collected for one flush.
 	maxFlushBytes = 128 << 20
-	// Up to fewImmutable memtables may use all of memtableLimit. More may use only half.
+	// Up to fewImmutable memtables may use all of memory.MemtableLimit. More may use only half.
 	fewImmutable = 8
 )
 
@@ -65,7 +67,7 @@ type tuning struct {
 	minSpanKeys int
 	// retryDelay is the delay before failed background work is retried. The default is 200 ms.
 	retryDelay time.Duration
-	// cacheBytes, if positive, fixes the capacity of the block cache.
+	// memory.CacheBytes, if positive, fixes the capacity of the block cache.
 	cacheBytes int64
 	// readerBytes, if positive, replaces the limit on the memory of table readers.
 	readerBytes int64
@@ -92,39 +94,20 @@ func (t tuning) withDefaults() tuning {
 	return t
 }
 
-// newMemoryBudget divides o.MemoryBudget. Memtables get memtableLimit, or half of that if they are
-// small and numerous. The Go heap gets heapBytes, and the block cache gets the rest.
+// newMemoryBudget divides o.MemoryBudget. Memtables get memory.MemtableLimit, or half of that if
+// they are small and numerous. The Go heap gets heapBytes, and the block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush
-	fit := memtableLimit(o.MemoryBudget) / o.MemtableSize
+	fit := memory.MemtableLimit(o.MemoryBudget) / o.MemtableSize
 	b.maxImmutable = int(max(1, min(fewImmutable, fit-1), min(2*maxPerFlush, fit/2-1)))
 	// One flush may take more than half of the memtables. It is faster than the writers, so the
 	// remaining memtables are enough for the writes that arrive while it runs.
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(1+b.maxImmutable)*5/8, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(o.MemoryBudget/16, min(16<<20, o.MemoryBudget/8))
-	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))
+	b.cache = cmp.Or(o.tuning.cacheBytes, memory.CacheBytes(o.MemoryBudget, memtables))
 	return b
-}
-
-// cacheBytes returns the part of budget that is left for the block cache.
-func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBytes(budget)-memtables) }
-
-// memtableLimit returns the most that the memtables may take of budget. That is half, unless it
-// would leave too little for the block cache.
-func memtableLimit(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
-
-// smallBudget is the lowest budget that holds the buffers at their minimum size, and the rest of a
-// small process. TestMemoryBudget checks it, and Open warns about a lower budget.
-const smallBudget = 64 << 20
-
-// heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
-// WAL, flushes and compactions, and as much garbage. Those buffers shrink less than the budget, so
-// a small budget leaves a larger share.
-func heapBytes(budget int64) int64 {
-	needed := max(budget/8, min(120<<20, budget/8+56<<20))
-	return min(needed, max(budget/8*3, budget-20<<20)) // the memtables and the cache need the rest
 }
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree

@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/entity"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -64,7 +65,7 @@ func TestResizeBlockCache(t *testing.T) {
 	requireCapacity := func(memtables int64) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			left := cacheBytes(opts.MemoryBudget, 0) - db.Metrics().Cache.Capacity
+			left := memory.CacheBytes(opts.MemoryBudget, 0) - db.Metrics().Cache.Capacity
 			return left > memtables*mib && left < (memtables+1)*mib
 		}, time.Minute, time.Millisecond)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 )
 
 // hangingTablesFS blocks the creation of tables while resume is open.
@@ -48,23 +49,23 @@ func TestPoolLimitsJobs(t *testing.T) {
 				require.NoError(t, errors.Join(put(db), put(db), db.WaitIdle(context.Background())))
 				dbs = append(dbs, db)
 			}
-			capacity := pool.cache.Metrics().Capacity
+			capacity := dbs[0].cache.Metrics().Capacity
 			resume := make(chan struct{})
 			fs.resume.Store(&resume)
 			var jobs sync.WaitGroup
 			for _, db := range dbs {
 				jobs.Go(func() { assert.NoError(t, job(db)) })
 			}
-			time.Sleep(jobLease / 2)
+			time.Sleep(memory.JobLease / 2)
 			assert.EqualValues(t, 2, fs.waiting.Load())
-			time.Sleep(databases / 2 * jobLease)
+			time.Sleep(databases / 2 * memory.JobLease)
 			assert.EqualValues(t, databases, fs.waiting.Load(), "jobs that hang must not stop the others")
-			assert.Less(t, pool.cache.Metrics().Capacity, capacity, "the cache must make up for their buffers")
+			assert.Less(t, dbs[0].cache.Metrics().Capacity, capacity, "the cache must make up for their buffers")
 			close(resume)
 			jobs.Wait()
-			time.Sleep(jobLease)
+			time.Sleep(memory.JobLease)
 			synctest.Wait()
-			require.Zero(t, pool.totalCharges[bufferMemory].Load())
+			require.Zero(t, pool.pool.TotalCharges[memory.Buffers].Load())
 		})
 	}
 }
@@ -80,8 +81,8 @@ func TestBusyPoolFailsNoWrite(t *testing.T) {
 		require.NoError(t, err)
 		defer db.Close()
 		// An endless queue of slow jobs has the same effect.
-		require.True(t, pool.flushBuffers.TryAcquire(pool.jobBufferLimit()))
-		require.True(t, pool.compactionBuffers.TryAcquire(pool.jobBufferLimit()))
+		require.True(t, pool.pool.FlushBuffers.TryAcquire(pool.pool.JobBufferLimit()))
+		require.True(t, pool.pool.CompactionBuffers.TryAcquire(pool.pool.JobBufferLimit()))
 		for i := range 5 {
 			_, err := db.CreateFamily(string(growthKey(i)), nil)
 			require.NoError(t, err)
@@ -92,22 +93,4 @@ func TestBusyPoolFailsNoWrite(t *testing.T) {
 			require.NoError(t, families[i%len(families)].Put(nil, make([]byte, 4000), nil))
 		}
 	})
-}
-
-func TestWALBacklogFollowsWriters(t *testing.T) {
-	pool := NewMemoryPool(128 << 20)
-	members := make([]poolMember, 256)
-	pool.databases.Store(int64(len(members)))
-	for i := range members {
-		members[i].MemoryPool = pool
-		members[i].chargeWAL(1)
-	}
-	require.EqualValues(t, minWALBacklog, members[0].walBacklog())
-	require.Positive(t, pool.chargedBytes())
-	for i := range members {
-		members[i].chargeWAL(1)
-	}
-	members[0].chargeWAL(2)
-	require.EqualValues(t, steadyWALBacklog, members[0].walBacklog())
-	require.Zero(t, pool.chargedBytes())
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 )
 
 // TestMemoryPool writes to databases whose memtables alone would exceed their pool. They have the
@@ -32,7 +34,7 @@ func TestMemoryPool(t *testing.T) {
 				if err := db.Put(key(k), value(i), nil); err != nil {
 					return err
 				}
-				if n := pool.memtableBytes.Load(); n > budget*7/8 {
+				if n := pool.pool.MemtableBytes.Load(); n > budget*7/8 {
 					return fmt.Errorf("the memtables hold %d bytes", n)
 				}
 			}
@@ -46,7 +48,7 @@ func TestMemoryPool(t *testing.T) {
 			m := db.Metrics().Memtables
 			used += m.ActiveBytes + m.SealedBytes
 		}
-		return used <= budget*7/8 && pool.memtableBytes.Load() < budget*3/8
+		return used <= budget*7/8 && pool.pool.MemtableBytes.Load() < budget*3/8
 	}, time.Minute, time.Millisecond)
 	for i, db := range dbs {
 		for k := range keys {
@@ -74,7 +76,7 @@ func TestIngestDoesNotRotateForPool(t *testing.T) {
 	require.NoError(t, db.Put([]byte("k"), make([]byte, 3<<20), nil))
 	db.queue.stageMu.Lock() // keeps the maintenance loop away
 	defer db.queue.stageMu.Unlock()
-	pool.memtableBytes.Add(budget)
+	pool.pool.MemtableBytes.Add(budget)
 	active := db.mem
 	_, _, err := db.allowedRate(0)
 	require.NoError(t, err)
@@ -106,7 +108,7 @@ func TestPoolKeepsItsCache(t *testing.T) {
 		require.NoError(t, db.Flush())
 		dbs = append(dbs, db)
 	}
-	require.GreaterOrEqual(t, dbs[0].Metrics().Cache.Capacity, cacheBytes(budget, budget/2))
+	require.GreaterOrEqual(t, dbs[0].Metrics().Cache.Capacity, memory.CacheBytes(budget, budget/2))
 	for _, db := range dbs {
 		require.NoError(t, db.Close())
 	}
@@ -114,6 +116,6 @@ func TestPoolKeepsItsCache(t *testing.T) {
 		db, err := OpenReadOnly(fmt.Sprint("db", i), opts)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
-		require.InDelta(t, cacheBytes(budget, pool.chargedBytes()), db.Metrics().Cache.Capacity, 4096)
+		require.InDelta(t, memory.CacheBytes(budget, pool.pool.ChargedBytes()), db.Metrics().Cache.Capacity, 4096)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -72,10 +73,10 @@ func openWritable(dir string, opts *Options, keepWAL bool) (*DB, error) {
 	if err := db.createMissingFamilies(); err != nil {
 		return nil, fmt.Errorf("open %s: %w", dir, errors.Join(err, db.Close()))
 	}
-	if db.opts.MemoryBudget < smallBudget {
+	if db.opts.MemoryBudget < memory.SmallBudget {
 		db.log.Warn("the memory budget is too small for the buffers of heavy writes; "+
 			"raise MemoryBudget or the size of MemoryPool, or give the process extra memory",
-			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
+			"budget", db.opts.MemoryBudget, "recommended", memory.SmallBudget)
 	}
 	return db, nil
 }
@@ -120,9 +121,9 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		db.scheduler.source = db
 	}
 	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
-	db.cache = db.pool.join(&o, db.budget, readOnly)
+	db.cache = db.joinPool()
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, readOnly: db.readOnly,
-		limit: cmp.Or(o.tuning.readerBytes, db.pool.readerLimit()),
+		limit: cmp.Or(o.tuning.readerBytes, db.pool.ReaderLimit()),
 		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: db.superseded}
 	if o.PaceCompactions {
 		db.tables.warmUp.PauseFactor = pacedWarmUpPause
@@ -283,7 +284,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	db.reserveCloseRecord()
 	db.disk.measure(0, true)
 	db.removeOrphans(names)
-	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
+	db.pool.ResizeBlockCache(false)
 	db.scheduler.workers.Go(db.maintenanceLoop)
 	db.scheduler.workers.Go(db.reclaimLoop)
 	db.startHolePunching()
@@ -343,7 +344,7 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		MaxBacklog:   db.pool.walBacklog,
+		MaxBacklog:   db.pool.WalBacklog,
 		BacklogPath:  filename.Path(db.dir, filename.Backlog, 0),
 		BacklogFS:    db.fs, // without the reserve, whose files may be sparse
 		LowSpace:     db.reserve.lowSpace.Load,

@@ -35,7 +35,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		before, beforeErr := db.dirFingerprint()
 		err = db.openReadOnly()
 		if err = cmp.Or(db.panicked.err(), err); err == nil {
-			db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
+			db.pool.ResizeBlockCache(false)
 			return db, nil
 		}
 		after, afterErr := db.dirFingerprint()

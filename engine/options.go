@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
@@ -314,12 +315,12 @@ func (o *Options) withDefaults() (Options, error) {
 	}
 	r.Families = maps.Clone(r.Families)
 	switch {
-	case r.MemoryPool != nil && r.MemoryBudget != 0 && r.MemoryBudget != r.MemoryPool.budget:
+	case r.MemoryPool != nil && r.MemoryBudget != 0 && r.MemoryBudget != r.MemoryPool.pool.Budget:
 		return r, badOption("MemoryBudget", r.MemoryBudget, "0, because MemoryPool is set")
-	case r.MemoryPool != nil && r.MemoryPool.budget < MinMemoryBudget:
-		return r, badOption("MemoryPool", r.MemoryPool.budget, fmt.Sprintf("a pool of at least %d bytes (8 MiB)", MinMemoryBudget))
+	case r.MemoryPool != nil && r.MemoryPool.pool.Budget < MinMemoryBudget:
+		return r, badOption("MemoryPool", r.MemoryPool.pool.Budget, fmt.Sprintf("a pool of at least %d bytes (8 MiB)", MinMemoryBudget))
 	case r.MemoryPool != nil:
-		r.MemoryBudget = r.MemoryPool.budget
+		r.MemoryBudget = r.MemoryPool.pool.Budget
 	case r.MemoryBudget == 0:
 		r.MemoryBudget = min(maxDefaultBudget, max(MinMemoryBudget, min(sysinfo.AvailableMemory(), addressableMemory())/4))
 	}
@@ -333,7 +334,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.MemtableSize == 0 {
 		r.MemtableSize = DefaultMemtableSize
 	}
-	r.MemtableSize = max(64<<10, min(r.MemtableSize, memtableLimit(r.MemoryBudget)/2))
+	r.MemtableSize = max(64<<10, min(r.MemtableSize, memory.MemtableLimit(r.MemoryBudget)/2))
 	if r.MaxOpenFiles == 0 {
 		r.MaxOpenFiles = sharedFilesLimit()
 	}

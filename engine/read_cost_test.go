@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -47,7 +48,7 @@ func TestCachedGetsInManyTables(t *testing.T) {
 			}
 		}
 		require.Zero(t, db.tables.counters.DeviceReads.Load())
-		require.Less(t, db.Metrics().Cache.Capacity, cacheBytes(db.opts.MemoryBudget, tables*4000))
+		require.Less(t, db.Metrics().Cache.Capacity, memory.CacheBytes(db.opts.MemoryBudget, tables*4000))
 		require.Equal(t, min(tables, db.opts.MaxOpenFiles), db.Metrics().OpenFiles)
 		require.NoError(t, db.Close())
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
@@ -181,7 +182,7 @@ func (db *DB) survey(ctx context.Context, budget int, seed uint64) (due, flush b
 		benefit += f.survey.awaiting
 		heapBytes += f.survey.heapBytes
 	}
-	db.pool.charge(otherMemory, heapBytes-r.charged)
+	db.pool.Charge(memory.Other, heapBytes-r.charged)
 	r.charged = heapBytes
 	if due {
 		db.scheduler.schedule()

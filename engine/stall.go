@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
 
@@ -188,7 +189,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	limit, cause = p.Rate()
 	immutable := groups[1:]
 	atLimit := len(immutable) >= db.budget.maxImmutable || immutable.walExcess() >= stopWALExcess
-	if (atLimit && !db.budget.fits(groups[0], n)) || (len(immutable) > 0 && db.pool.exceeds(poolStop)) {
+	if (atLimit && !db.budget.fits(groups[0], n)) || (len(immutable) > 0 && db.pool.Exceeds(memory.StopThreshold)) {
 		limit, cause = 0, pacing.StallMemtables
 	}
 	if limit == 0 || p.RunBacklog == 1 {

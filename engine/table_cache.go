@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -42,13 +43,13 @@ type tableCache struct {
 	cache    *cache.Cache
 	counters sstable.Counters
 	warmUp   sstable.WarmUpLimiter
-	limit    int64 // of the pool's readerMemory
+	limit    int64 // of the pool's memory.Readers
 	pinLimit int64
 	readOnly bool
 	// superseded returns an error if a missing file may not be corruption; see DB.superseded.
 	superseded func() error
 
-	pool *poolMember // is charged for each open reader
+	pool *memory.Member // is charged for each open reader
 
 	tables sync.Map // file number -> *slot[table]
 	blobs  sync.Map // file number -> *slot[blob.Reader]
@@ -145,13 +146,13 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	r.refs.Store(2)
 	r.release = func() {
 		if r.refs.Add(-1) == 0 {
-			ts.pool.charge(readerMemory, -r.HeapBytes())
-			ts.pool.charge(tombstoneMemory, -r.tombstoneBytes)
+			ts.pool.Charge(memory.Readers, -r.HeapBytes())
+			ts.pool.Charge(memory.Tombstones, -r.tombstoneBytes)
 			r.Close()
 		}
 	}
-	ts.pool.charge(readerMemory, r.HeapBytes())
-	ts.pool.charge(tombstoneMemory, r.tombstoneBytes)
+	ts.pool.Charge(memory.Readers, r.HeapBytes())
+	ts.pool.Charge(memory.Tombstones, r.tombstoneBytes)
 	for _, evicted := range ts.insert(r) {
 		evicted.release()
 	}
@@ -163,7 +164,7 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 func (ts *tableCache) preload(edits familyEdits) {
 	for _, edit := range edits {
 		for _, added := range edit.Added {
-			if ts.pool.excess(readerMemory, ts.limit/8*7) >= 0 {
+			if ts.pool.Excess(memory.Readers, ts.limit/8*7) >= 0 {
 				return
 			}
 			if r, err := ts.acquire(added.Table); err == nil {
@@ -191,8 +192,8 @@ func (r *table) tryRef() bool {
 func (ts *tableCache) insert(r *table) (evicted []*table) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	excessReaders := ts.pool.excess(readerMemory, ts.limit)
-	excessTombstones := ts.pool.excess(tombstoneMemory, ts.pool.readerLimit())
+	excessReaders := ts.pool.Excess(memory.Readers, ts.limit)
+	excessTombstones := ts.pool.Excess(memory.Tombstones, ts.pool.ReaderLimit())
 	evict := func(e *list.Element) {
 		t := ts.clock.Remove(e).(*table)
 		t.slot.ready.Store(nil)

@@ -96,12 +96,13 @@ var allowed = map[string][]string{
 	"internal/lsm/private": {},
 	"internal/lsm/dberr":   {"internal/base/corrupt"},
 	"internal/lsm/pacing":  {"compaction", "internal/lsm/manifest"},
+	"internal/lsm/memory":  {"internal/lsm/cache", "internal/lsm/pacing", "memtable"},
 	"engine": {
 		"compaction", "internal/base/corrupt", "internal/base/invariants", "internal/base/sysinfo", "internal/base/vfs",
 		"internal/lsm/batch", "internal/lsm/cache", "internal/lsm/dberr", "internal/lsm/entity", "internal/lsm/filecache",
-		"internal/lsm/filename", "internal/lsm/ikey", "internal/lsm/iterator", "internal/lsm/manifest", "internal/lsm/operands",
-		"internal/lsm/pacing", "internal/lsm/private", "internal/lsm/rangedel", "internal/lsm/record", "internal/lsm/sidecar", "memtable",
-		"sstable", "sstable/blob", "sstable/block", "wal",
+		"internal/lsm/filename", "internal/lsm/ikey", "internal/lsm/iterator", "internal/lsm/manifest", "internal/lsm/memory",
+		"internal/lsm/operands", "internal/lsm/pacing", "internal/lsm/private", "internal/lsm/rangedel", "internal/lsm/record",
+		"internal/lsm/sidecar", "memtable", "sstable", "sstable/blob", "sstable/block", "wal",
 	},
 	"internal/tool/inspect": {
 		"engine", "internal/lsm/batch", "internal/tool/cli", "internal/base/corrupt", "internal/lsm/entity",
