@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
 
 // DefaultFamily is the name of the column family that every database has. The data methods of DB
@@ -254,7 +255,7 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 			meta.Order = db.order(opts.Comparator)
 		}
 		added = append(added, db.newFamily(meta, db.opts.familySettings(opts, nil)))
-		db.optionsFiles.stored.forget(name) // an earlier error may have left a section behind
+		db.optionsFiles.stored.Forget(name) // an earlier error may have left a section behind
 	}
 	// The options come first, so that a crash cannot leave a family without them.
 	err := db.optionsFiles.addFamilies(added)
@@ -263,7 +264,7 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 			err = f.commitCreate()
 		}
 		if err != nil {
-			db.optionsFiles.stored.appendable = false // the file may have a section for f
+			db.optionsFiles.stored.Appendable = false // the file may have a section for f
 			f.cancel()
 		}
 	}
@@ -371,7 +372,8 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 			meta.Name, meta.Order.Name(), opts.Comparator.Name)
 	}
 	stored := db.optionsFiles.storedSettings(meta)
-	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() && cmp.Or(db.optionsFiles.ownSettings(meta), stored).get(keyEqualKeys) == "true" {
+	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() &&
+		cmp.Or(db.optionsFiles.ownSettings(meta), stored).Get(optionsfile.KeyEqualKeys) == "true" {
 		return nil, errorf(ErrInvalidArgument, "%v", &manifest.DistinctKeysError{Family: meta.Name})
 	}
 	f := db.newFamily(meta, db.opts.familySettings(opts, stored))

@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"slices"
 	"strconv"
@@ -11,6 +10,7 @@ import (
 	"unicode"
 
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -60,27 +60,27 @@ func ReverseBytewise() *Comparator {
 }
 
 // order returns the order that c defines in a database with the given settings. c may be nil.
-func (c *Comparator) order(stored []*optionsSection, panicked *callbackFailure) *ikey.Order {
+func (c *Comparator) order(stored []*optionsfile.Section, panicked *callbackFailure) *ikey.Order {
 	if c == nil {
 		return ikey.Bytewise
 	}
 	if builtIn, ok := ikey.FindOrder(c.Name, nil); ok {
 		return builtIn
 	}
-	distinct := c.DistinctKeys || slices.ContainsFunc(stored, func(s *optionsSection) bool {
-		// Before keyEqualKeys existed, the engine always kept keys distinct.
-		return s.get(keyComparator) == c.Name && s.get(keyID) != "" && s.get(keyEqualKeys) != "true"
+	distinct := c.DistinctKeys || slices.ContainsFunc(stored, func(s *optionsfile.Section) bool {
+		// Before optionsfile.KeyEqualKeys existed, the engine always kept keys distinct.
+		return s.Get(optionsfile.KeyComparator) == c.Name && s.Get(optionsfile.KeyID) != "" && s.Get(optionsfile.KeyEqualKeys) != "true"
 	})
 	return ikey.NewOrder(ikey.Comparator{Name: c.Name, Compare: c.Compare, Distinct: distinct, OnPanic: panicked.record})
 }
 
 func (db *DB) order(c *Comparator) *ikey.Order {
-	sections := db.optionsFiles.intact().sections
-	if db.optionsFiles.intact().damage != nil { // a missing keyEqualKeys may be damage, not an older build
-		sections = slices.DeleteFunc(slices.Clone(sections), func(s *optionsSection) bool { return s.get(keyEqualKeys) != "false" })
+	sections := db.optionsFiles.intact().Sections
+	if db.optionsFiles.intact().Damage != nil { // a missing optionsfile.KeyEqualKeys may be damage, not an older build
+		sections = slices.DeleteFunc(slices.Clone(sections), func(s *optionsfile.Section) bool { return s.Get(optionsfile.KeyEqualKeys) != "false" })
 	}
-	if c != nil && db.optionsFiles.own != nil { // RocksDB does not keep keyEqualKeys
-		sections = slices.Concat(sections, db.optionsFiles.own.sections)
+	if c != nil && db.optionsFiles.own != nil { // RocksDB does not keep optionsfile.KeyEqualKeys
+		sections = slices.Concat(sections, db.optionsFiles.own.Sections)
 	}
 	return c.order(sections, &db.panicked)
 }
@@ -147,7 +147,7 @@ func (o *FamilyOptions) validate(scope string) error {
 		return badOption(scope+"MergeOperator.Name", m.Name, "a name that is not reserved and has no braces or surrounding spaces")
 	case m != nil && m.Merge == nil:
 		return badOption(scope+"MergeOperator.Merge", nil, "a function")
-	case m != nil && (namesDBWithTTL(m.text()) || strings.Contains(m.text(), stackedBlobDBFilter)):
+	case m != nil && (optionsfile.NamesDBWithTTL(m.text()) || strings.Contains(m.text(), optionsfile.StackedBlobDBFilter)):
 		// Open would take the files for those of another program.
 		return badOption(scope+"MergeOperator", m.text(), "a name that RocksDB's DBWithTTL and BlobDB do not use")
 	}
@@ -247,7 +247,7 @@ type familySettings struct {
 
 // familySettings combines the settings that a family has in given, in stored and in o, in that
 // order of precedence. given and stored may be nil.
-func (o *Options) familySettings(given *FamilyOptions, stored *optionsSection) familySettings {
+func (o *Options) familySettings(given *FamilyOptions, stored *optionsfile.Section) familySettings {
 	s := familySettings{compaction: o.Compaction, compression: o.Compression, minBlobSize: o.MinBlobSize}
 	s.load(stored)
 	if given == nil {
@@ -280,97 +280,77 @@ func (s *familySettings) setMergeOperator(m MergeOperator) {
 	s.merge, s.mergeFromLDB = &m, false
 }
 
-// These are the keys of a family's settings in an OPTIONS file. RocksDB takes the lines that start
-// with # for comments.
-const (
-	keyComparator    = "comparator"
-	keyMerge         = "merge_operator"
-	keyPrefix        = "prefix_extractor"
-	keyCompaction    = "#cambium.compaction"
-	keyCompression   = "#cambium.compression"
-	keyMinBlobSize   = "#cambium.min_blob_size"
-	keyID            = "#cambium.id"         // lets a repair name the families that only the WAL mentions
-	keyDropped       = "#cambium.dropped"    // the ID of a dropped family whose section is still in the file
-	keyEqualKeys     = "#cambium.equal_keys" // whether keys with different bytes can be equal
-	keyMergeLost     = "#cambium.merge_operator_lost"
-	keyNextFile      = "#cambium.next_file" // see checkForeignTable
-	keyDatabaseID    = "#cambium.db_id"
-	keyMergeChecksum = "#cambium.merge_operator_crc32"
-)
-
-// mergeText returns the text of the section's merge operator, or "". It ignores a damaged line,
-// because a wrong delimiter would silently change values. s may be nil.
-func (s *optionsSection) mergeText() string {
-	text, sum := s.get(keyMerge), s.get(keyMergeChecksum)
+// storedMergeText returns the text of the section's merge operator, or "". It ignores a damaged
+// line, because a wrong delimiter would silently change values. s may be nil.
+func storedMergeText(s *optionsfile.Section) string {
+	text, sum := s.Get(optionsfile.KeyMerge), s.Get(optionsfile.KeyMergeChecksum)
 	for _, candidate := range []string{text, unquoteDelimiter(text)} {
-		if sum == "" || sum == textChecksum(candidate) {
+		if sum == "" || sum == optionsfile.Checksum(candidate) {
 			return candidate
 		}
 	}
 	return ""
 }
 
-// ownMergeText is like mergeText, but returns "" unless the engine has recorded the operator.
-func (s *optionsSection) ownMergeText() string {
-	if s.get(keyMergeChecksum) == "" {
+// ownMergeText is like storedMergeText, but returns "" unless the engine has recorded the operator.
+func ownMergeText(s *optionsfile.Section) string {
+	if s.Get(optionsfile.KeyMergeChecksum) == "" {
 		return ""
 	}
-	return s.mergeText()
+	return storedMergeText(s)
 }
 
-// setMergeText is the inverse of mergeText, and reports whether it has changed the section.
-func (s *optionsSection) setMergeText(text string) bool {
-	changed := s.set(keyMerge, quoteDelimiter(text))
-	return s.set(keyMergeChecksum, textChecksum(text)) || changed
+// setMergeText is the inverse of storedMergeText, and reports whether it has changed the section.
+func setMergeText(s *optionsfile.Section, text string) bool {
+	changed := s.Set(optionsfile.KeyMerge, quoteDelimiter(text))
+	return s.Set(optionsfile.KeyMergeChecksum, optionsfile.Checksum(text)) || changed
 }
 
 // load applies the settings in stored, which may be nil.
-func (s *familySettings) load(stored *optionsSection) {
-	s.mergeText, s.prefixText, s.mergeLost = stored.mergeText(), stored.get(keyPrefix), stored.get(keyMergeLost) != ""
+func (s *familySettings) load(stored *optionsfile.Section) {
+	s.mergeText, s.prefixText, s.mergeLost = storedMergeText(stored), stored.Get(optionsfile.KeyPrefix), stored.Get(optionsfile.KeyMergeLost) != ""
 	s.merge, s.prefix = builtInOperator(s.mergeText), sstable.ParsePrefix(s.prefixText)
-	s.mergeFromLDB = stored.ownMergeText() == "" && s.merge != nil && s.merge.text() == StringAppend(":").text()
+	s.mergeFromLDB = ownMergeText(stored) == "" && s.merge != nil && s.merge.text() == StringAppend(":").text()
 	if s.mergeFromLDB && s.mergeLost { // the operands are older than ldb's operator
 		s.merge, s.mergeText, s.mergeFromLDB = nil, "", false
 	}
-	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
+	if n, err := strconv.ParseInt(stored.Get(optionsfile.KeyMinBlobSize), 10, 64); err == nil {
 		s.minBlobSize, s.ownTuning = n, true
 	}
 	for c := range Tiered + 1 {
-		if c.String() == stored.get(keyCompaction) {
+		if c.String() == stored.Get(optionsfile.KeyCompaction) {
 			s.compaction = c
 		}
 	}
 	for c := range Zstd + 1 {
-		if c.String() == stored.get(keyCompression) {
+		if c.String() == stored.Get(optionsfile.KeyCompression) {
 			s.compression = c
 		}
 	}
 }
 
-func textChecksum(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
-
 // storeSettings writes the family's settings to its section, and reports whether that has changed a
 // setting. The ID does not count, because it alone does not justify a new file.
-func (f *Family) storeSettings(section *optionsSection) (changed bool) {
+func (f *Family) storeSettings(section *optionsfile.Section) (changed bool) {
 	s := &f.settings
-	set := func(key, value string) { changed = section.set(key, value) || changed }
-	if f.meta.Order != ikey.Bytewise || section.get(keyComparator) != "" {
-		set(keyComparator, f.meta.Order.Name())
+	set := func(key, value string) { changed = section.Set(key, value) || changed }
+	if f.meta.Order != ikey.Bytewise || section.Get(optionsfile.KeyComparator) != "" {
+		set(optionsfile.KeyComparator, f.meta.Order.Name())
 	}
 	if _, builtIn := ikey.FindOrder(f.meta.Order.Name(), nil); !builtIn {
-		set(keyEqualKeys, strconv.FormatBool(!f.meta.Order.Distinct()))
+		set(optionsfile.KeyEqualKeys, strconv.FormatBool(!f.meta.Order.Distinct()))
 	}
 	if s.mergeText != "" && (!s.mergeFromLDB || f.hasOperands.Load()) {
-		changed = section.setMergeText(s.mergeText) || changed
+		changed = setMergeText(section, s.mergeText) || changed
 	} else if s.mergeLost {
-		set(keyMergeLost, "true")
+		set(optionsfile.KeyMergeLost, "true")
 	}
-	set(keyPrefix, s.prefixText)
-	section.set(keyID, strconv.FormatUint(uint64(f.meta.ID), 10))
+	set(optionsfile.KeyPrefix, s.prefixText)
+	section.Set(optionsfile.KeyID, strconv.FormatUint(uint64(f.meta.ID), 10))
 	if s.ownTuning && f.meta.ID != 0 { // the default family always follows Options
-		set(keyCompaction, s.compaction.String())
-		set(keyCompression, s.compression.String())
-		set(keyMinBlobSize, strconv.FormatInt(s.minBlobSize, 10))
+		set(optionsfile.KeyCompaction, s.compaction.String())
+		set(optionsfile.KeyCompression, s.compression.String())
+		set(optionsfile.KeyMinBlobSize, strconv.FormatInt(s.minBlobSize, 10))
 	}
 	return changed
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -75,7 +76,7 @@ func (db *DB) probe() (err error) {
 // cannot be read correctly or, if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
 	err := db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
-		if err := db.optionsFiles.stored.damage; err != nil {
+		if err := db.optionsFiles.stored.Damage; err != nil {
 			return nil, err
 		}
 		set, err := manifest.Recover(db.reserve, db.dir, db.manifestOptions())
@@ -85,18 +86,18 @@ func (db *DB) loadManifest(dir *directory, writable bool) error {
 		set.Close()
 		return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) // confirm the damage, as replayLog does
 	})
-	return cmp.Or(err, db.optionsFiles.stored.damage)
+	return cmp.Or(err, db.optionsFiles.stored.Damage)
 }
 
 // loadManifestWith is like loadManifest, but takes db.set from load.
 func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*manifest.Set, error)) (err error) {
-	o := &optionsFile{}
+	o := &optionsfile.File{}
 	if dir.has(filename.Options) {
 		if o, err = dir.readOptions(dir.newest(filename.Options)); err != nil {
 			return err
 		}
 	}
-	if err := o.checkReadable(); err != nil {
+	if err := o.CheckReadable(); err != nil {
 		return err
 	}
 	db.optionsFiles.stored = o
@@ -111,9 +112,9 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 	if err != nil {
 		return err
 	}
-	if o.damage == nil && o.needsRewrite { // otherwise the copy confirms that the file is complete
+	if o.Damage == nil && o.NeedsRewrite { // otherwise the copy confirms that the file is complete
 		versions := db.set.All()
-		o.damage = o.checkComplete(versions)
+		o.Damage = o.CheckComplete(versions)
 		versions.Unref()
 	}
 	if err := db.loadFamilies(); err != nil {
@@ -135,7 +136,7 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 	if !writable {
 		return nil
 	}
-	if err := o.checkWritable(); err != nil {
+	if err := o.CheckWritable(); err != nil {
 		return err
 	}
 	if err := checkNotInBackup(db.opts.FS, db.dir); err != nil {

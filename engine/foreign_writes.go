@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -31,25 +32,25 @@ import (
 // loadCopy compares s.stored with its copy. It sets s.own if the copy is intact and differs.
 func (s *optionsFiles) loadCopy(dir *directory) (err error) {
 	o := s.stored
-	kept := &optionsFile{}
+	kept := &optionsfile.File{}
 	if dir.has(filename.OptionsCopy) {
-		if kept, err = dir.readOptionsFile(filename.Base(filename.OptionsCopy, 0)); err != nil {
+		if kept, err = optionsfile.Read(dir.fs, dir.path, filename.Base(filename.OptionsCopy, 0)); err != nil {
 			return err
 		}
 	}
-	if !o.own {
+	if !o.Own {
 		if kept, err = s.loadForeign(dir, kept); err != nil {
 			return err
 		}
 	}
-	if kept.text == o.text || (!o.own && kept.name == "") {
+	if kept.Text == o.Text || (!o.Own && kept.Name == "") {
 		return nil
 	}
-	if o.own && o.needsRewrite && kept.damage == nil && len(kept.sections) > len(o.sections) {
-		o.replace(kept.sections) // the copy has the part that is torn or damaged
+	if o.Own && o.NeedsRewrite && kept.Damage == nil && len(kept.Sections) > len(o.Sections) {
+		o.Replace(kept.Sections) // the copy has the part that is torn or damaged
 	}
-	o.needsRewrite = true
-	if kept.own && kept.damage == nil && (o.own || s.isOwnerOf(kept)) {
+	o.NeedsRewrite = true
+	if kept.Own && kept.Damage == nil && (o.Own || s.isOwnerOf(kept)) {
 		s.own = kept
 	}
 	return nil
@@ -58,17 +59,17 @@ func (s *optionsFiles) loadCopy(dir *directory) (err error) {
 // loadForeign sets s.foreign, and returns the engine's last OPTIONS file. That is kept, which comes
 // from CAMBIUM-OPTIONS, unless kept is missing or damaged. RocksDB retains some earlier OPTIONS
 // files, so loadForeign then looks for the engine's among them.
-func (s *optionsFiles) loadForeign(dir *directory, kept *optionsFile) (*optionsFile, error) {
+func (s *optionsFiles) loadForeign(dir *directory, kept *optionsfile.File) (*optionsfile.File, error) {
 	s.foreign = nil
 	for _, num := range dir.nums[filename.Options] {
 		o, err := dir.readOptions(num)
 		switch {
 		case err != nil:
 			return nil, err
-		case o.own && o.damage == nil && (!kept.own || kept.damage != nil):
+		case o.Own && o.Damage == nil && (!kept.Own || kept.Damage != nil):
 			kept = o
-		case o.nextFile() > 0: // the engine has written the file, even if its checksum line is damaged
-		case !o.own && o.family(DefaultFamily) != nil && num >= kept.nextFile():
+		case o.NextFile() > 0: // the engine has written the file, even if its checksum line is damaged
+		case !o.Own && o.Family(DefaultFamily) != nil && num >= kept.NextFile():
 			s.foreign = append(s.foreign, o)
 		}
 	}
@@ -77,43 +78,43 @@ func (s *optionsFiles) loadForeign(dir *directory, kept *optionsFile) (*optionsF
 
 // isOwnerOf reports whether the copy may be this database's. RocksDB leaves it behind when it
 // destroys a database, and may have created another one in the directory.
-func (s *optionsFiles) isOwnerOf(kept *optionsFile) bool {
+func (s *optionsFiles) isOwnerOf(kept *optionsfile.File) bool {
 	id, err := readSmall(s.fs, filename.Path(s.dir, filename.Identity, 0))
-	return err != nil || kept.get(keyDatabaseID) == "" || kept.get(keyDatabaseID) == strings.TrimSpace(string(id))
+	return err != nil || kept.Get(optionsfile.KeyDatabaseID) == "" || kept.Get(optionsfile.KeyDatabaseID) == strings.TrimSpace(string(id))
 }
 
 // usesCopy reports whether s.own replaces an OPTIONS file that is RocksDB's, damaged or missing.
 func (s *optionsFiles) usesCopy() bool {
-	return s.own != nil && (!s.stored.own || s.stored.damage != nil)
+	return s.own != nil && (!s.stored.Own || s.stored.Damage != nil)
 }
 
 // intact returns s.stored, or its copy if that file is damaged or missing.
-func (s *optionsFiles) intact() *optionsFile {
-	if o := s.stored; s.own == nil || (o.damage == nil && o.family(DefaultFamily) != nil) {
+func (s *optionsFiles) intact() *optionsfile.File {
+	if o := s.stored; s.own == nil || (o.Damage == nil && o.Family(DefaultFamily) != nil) {
 		return o
 	}
 	return s.own
 }
 
 // storedSettings returns the section from which a family takes its settings, or nil.
-func (s *optionsFiles) storedSettings(meta manifest.Family) *optionsSection {
-	stored, own := s.stored.family(meta.Name), s.ownSettings(meta)
+func (s *optionsFiles) storedSettings(meta manifest.Family) *optionsfile.Section {
+	stored, own := s.stored.Family(meta.Name), s.ownSettings(meta)
 	switch {
 	case own == nil:
 		return stored
-	case stored == nil || s.stored.damage != nil:
+	case stored == nil || s.stored.Damage != nil:
 		return own
 	}
-	return stored.withOwnSettings(own)
+	return withOwnSettings(stored, own)
 }
 
 // ownSettings returns the family's section in s.own, or nil. RocksDB may have dropped the family
 // and created another with the same name.
-func (s *optionsFiles) ownSettings(meta manifest.Family) *optionsSection {
+func (s *optionsFiles) ownSettings(meta manifest.Family) *optionsfile.Section {
 	if !s.usesCopy() {
 		return nil
 	}
-	if own := s.own.family(meta.Name); own.get(keyID) == strconv.FormatUint(uint64(meta.ID), 10) {
+	if own := s.own.Family(meta.Name); own.Get(optionsfile.KeyID) == strconv.FormatUint(uint64(meta.ID), 10) {
 		return own
 	}
 	return nil
@@ -121,16 +122,16 @@ func (s *optionsFiles) ownSettings(meta manifest.Family) *optionsSection {
 
 // withOwnSettings returns a copy of RocksDB's section s with the settings of the engine's section.
 // It keeps RocksDB's text for the same merge operator, which may record more of its options.
-func (s *optionsSection) withOwnSettings(own *optionsSection) *optionsSection {
-	out := s.clone()
-	for _, key := range []string{keyCompaction, keyCompression, keyMinBlobSize, keyMergeLost} {
-		out.set(key, own.get(key))
+func withOwnSettings(s, own *optionsfile.Section) *optionsfile.Section {
+	out := s.Clone()
+	for _, key := range []string{optionsfile.KeyCompaction, optionsfile.KeyCompression, optionsfile.KeyMinBlobSize, optionsfile.KeyMergeLost} {
+		out.Set(key, own.Get(key))
 	}
-	if s.get(keyPrefix) == "" {
-		out.set(keyPrefix, own.get(keyPrefix))
+	if s.Get(optionsfile.KeyPrefix) == "" {
+		out.Set(optionsfile.KeyPrefix, own.Get(optionsfile.KeyPrefix))
 	}
-	if text := own.ownMergeText(); text != "" && (builtInOperator(text) != nil || !sameOperator(text, s.mergeText())) {
-		out.setMergeText(text)
+	if text := ownMergeText(own); text != "" && (builtInOperator(text) != nil || !sameOperator(text, storedMergeText(s))) {
+		setMergeText(out, text)
 	}
 	return out
 }
@@ -152,28 +153,22 @@ func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
 	db := f.db
 	file, section := db.optionsFiles.own, db.optionsFiles.ownSettings(f.meta)
 	if !db.optionsFiles.usesCopy() {
-		file, section = db.optionsFiles.stored, db.optionsFiles.stored.family(f.meta.Name)
+		file, section = db.optionsFiles.stored, db.optionsFiles.stored.Family(f.meta.Name)
 	}
-	if file.nextFile() == 0 || db.opts.AcceptForeignMerges {
+	if file.NextFile() == 0 || db.opts.AcceptForeignMerges {
 		return "", 0
 	}
-	if text = section.ownMergeText(); text == "" && section.get(keyMergeLost) != "" {
+	if text = ownMergeText(section); text == "" && section.Get(optionsfile.KeyMergeLost) != "" {
 		text = "(unknown)"
 	}
-	return text, file.nextFile()
-}
-
-// nextFile returns the lowest number of a file that was created after o, or 0 if o lacks it.
-func (o *optionsFile) nextFile() uint64 {
-	num, _ := strconv.ParseUint(o.family(DefaultFamily).get(keyNextFile), 10, 64)
-	return num
+	return text, file.NextFile()
 }
 
 // foreignMerges returns the merge operators that RocksDB's OPTIONS files have for f.
 func (f *Family) foreignMerges() (texts []string) {
 	for _, o := range f.db.optionsFiles.foreign {
-		if section := o.family(f.meta.Name); section != nil {
-			texts = append(texts, section.mergeText())
+		if section := o.Family(f.meta.Name); section != nil {
+			texts = append(texts, storedMergeText(section))
 		}
 	}
 	return texts

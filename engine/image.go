@@ -104,19 +104,19 @@ func (m *memTable) writeUpTo(ctx context.Context, env *compaction.Env, seq uint6
 
 // forImage returns the OPTIONS file for a copy of the versions, or "" if none is needed.
 func (s *optionsFiles) forImage(versions manifest.Versions) string {
-	o, changed := s.intact().withFamilies(s.families())
-	if !changed && s.intact().name == "" {
+	o, changed := withFamilies(s.intact(), s.families())
+	if !changed && s.intact().Name == "" {
 		return ""
 	}
-	for _, section := range o.sections { // RocksDB must not use the original's directories for the copy
-		section.remove("wal_dir")
-		section.remove("db_log_dir")
+	for _, section := range o.Sections { // RocksDB must not use the original's directories for the copy
+		section.Remove("wal_dir")
+		section.Remove("db_log_dir")
 	}
 	nextFile := uint64(1)
 	for _, t := range versions.Tables() {
 		nextFile = max(nextFile, t.Num+1)
 	}
-	return o.encode(nextFile, "")
+	return o.Encode(nextFile, "")
 }
 
 // install turns dir, which holds the synced files of the image, into a cleanly closed database.

@@ -22,6 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -105,7 +106,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		backfillTurn: semaphore.NewWeighted(1),
 		throughput:   pacing.NewThroughput(), limiter: pacing.NewRateLimiter(time.Now()), reclaimer: newReclaimer(),
 	}
-	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsFile{}}
+	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsfile.File{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
 	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
@@ -266,8 +267,8 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	if err := db.recordDroppedTails(kept); err != nil {
 		return err
 	}
-	if db.opts.AcceptForeignMerges && db.optionsFiles.stored.own { // the new file records the acceptance
-		db.optionsFiles.stored.needsRewrite = true
+	if db.opts.AcceptForeignMerges && db.optionsFiles.stored.Own { // the new file records the acceptance
+		db.optionsFiles.stored.NeedsRewrite = true
 	}
 	if err := db.optionsFiles.save(db.families.all(), db.set.NewFileNum); err != nil {
 		return dberr.ExplainPermission(err, db.dir)

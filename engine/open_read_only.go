@@ -136,7 +136,7 @@ func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
 	}
 	num := now.newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
-	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.size) {
+	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.Size) {
 		err = errKeepsChanging
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
 
 // checkWALDir returns ErrUnsupported if RocksDB keeps the database's WAL in another directory.
@@ -18,8 +19,8 @@ import (
 // path there, which goes stale when the directory is renamed or copied, and a relative path depends
 // on a working directory that is not recorded. The files decide instead: every time RocksDB opens a
 // database, it leaves a live WAL segment in the WAL's directory.
-func (db *DB) checkWALDir(dir *directory, o *optionsFile, writable bool) error {
-	walDir := o.get("wal_dir")
+func (db *DB) checkWALDir(dir *directory, o *optionsfile.File, writable bool) error {
+	walDir := o.Get("wal_dir")
 	if walDir == "" || (path.IsAbs(walDir) && db.isOwnDir(db.opts.FS, walDir)) {
 		return nil
 	}
@@ -36,7 +37,7 @@ func (db *DB) checkWALDir(dir *directory, o *optionsFile, writable bool) error {
 	case other != nil && here && !writable && !other.hasLogBetween(newest, dir.newest(filename.Options)):
 		return nil // a copy with its own WAL; RocksDB would look for new writes in the other one
 	}
-	return o.refuse("wal_dir "+walDir, "WAL files must be in the database directory; move them there, then remove the setting from the file")
+	return o.Refuse("wal_dir "+walDir, "WAL files must be in the database directory; move them there, then remove the setting from the file")
 }
 
 // hasLogBetween reports whether the directory has a WAL segment numbered above lo and below hi.

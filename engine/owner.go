@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
 
 // directory is the listing of a directory that may hold a database. Its methods only read.
@@ -211,8 +212,8 @@ func (d *directory) checkOptionsOwner() error {
 		if err != nil {
 			return err
 		}
-		if owner, setting := o.owner(); owner != "" {
-			return foreignOwner(corrupt.Owner(owner), o.name+" sets "+setting)
+		if owner, setting := o.Owner(); owner != "" {
+			return foreignOwner(corrupt.Owner(owner), o.Name+" sets "+setting)
 		}
 	}
 	return nil
@@ -228,4 +229,9 @@ func checkNotInBackup(fsys vfs.FS, dir string) error {
 		}
 	}
 	return nil
+}
+
+// readOptions reads the OPTIONS file with the given number.
+func (d *directory) readOptions(num uint64) (*optionsfile.File, error) {
+	return optionsfile.Read(d.fs, d.path, filename.Base(filename.Options, num))
 }

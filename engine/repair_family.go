@@ -10,20 +10,21 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
 
 // storedOrder returns the order of a column family that the manifest has lost. name is the
 // comparator that one of its tables records, or empty.
 func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 	file := r.db.optionsFiles.intact()
-	section := file.family(family)
-	stored := section.get(keyComparator)
-	if section != nil && file.own {
+	section := file.Family(family)
+	stored := section.Get(optionsfile.KeyComparator)
+	if section != nil && file.Own {
 		stored = cmp.Or(stored, ikey.Bytewise.Name())
 	}
 	if opts := r.db.opts.forFamily(family); name == "" && opts != nil && opts.Comparator != nil {
 		name = opts.Comparator.Name
-		if stored != "" && stored != name && file.damage == nil {
+		if stored != "" && stored != name && file.Damage == nil {
 			return nil, errorf(ErrUnsupported, "the OPTIONS file has the comparator %q for column family %q, not %q: "+
 				"pass the right one in the options, or move OPTIONS-* and CAMBIUM-OPTIONS away if they are wrong, "+
 				"and then pass the merge operators too, because those files record them", stored, family, name)
@@ -40,12 +41,12 @@ func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 // recoverListedFamilies recreates the column families that the OPTIONS file lists, but whose
 // creation the manifest has lost.
 func (r *repairer) recoverListedFamilies() error {
-	if r.confirmed || r.db.optionsFiles.stored.damage != nil {
+	if r.confirmed || r.db.optionsFiles.stored.Damage != nil {
 		return nil
 	}
-	for _, s := range r.db.optionsFiles.stored.sections {
-		if id, err := strconv.ParseUint(s.get(keyID), 10, 32); err == nil {
-			if _, err := r.familyWithID(uint32(id), s.family, ""); err != nil {
+	for _, s := range r.db.optionsFiles.stored.Sections {
+		if id, err := strconv.ParseUint(s.Get(optionsfile.KeyID), 10, 32); err == nil {
+			if _, err := r.familyWithID(uint32(id), s.Family, ""); err != nil {
 				return err
 			}
 		}
@@ -58,7 +59,7 @@ func (r *repairer) recoverListedFamilies() error {
 func (r *repairer) repeatLostDrops() {
 	db := r.db
 	for _, f := range db.families.all()[1:] {
-		if !r.complete && db.optionsFiles.stored.showsDrop(f.meta.ID) {
+		if !r.complete && db.optionsFiles.stored.ShowsDrop(f.meta.ID) {
 			r.addRange(f, nil, nil, r.treeFile, lostDrop)
 			r.tree.State = slices.DeleteFunc(r.tree.State, func(e *manifest.Edit) bool { return e.ColumnFamily == f.meta.ID })
 			db.families.remove(f)
@@ -70,12 +71,12 @@ func (r *repairer) repeatLostDrops() {
 // continues with its copy.
 func (r *repairer) replaceLostOptions() {
 	db, o := r.db, r.db.optionsFiles.stored
-	if o.damage != nil {
-		r.problem(o.damage)
-		r.setAside(o.name)
+	if o.Damage != nil {
+		r.problem(o.Damage)
+		r.setAside(o.Name)
 	}
 	if db.optionsFiles.intact() != o {
-		db.optionsFiles.stored = &optionsFile{optionsSections: db.optionsFiles.own.optionsSections, own: true, needsRewrite: true}
+		db.optionsFiles.stored = &optionsfile.File{Index: db.optionsFiles.own.Index, Own: true, NeedsRewrite: true}
 	}
 }
 
@@ -94,9 +95,9 @@ func (r *repairer) saveOptions() error {
 		}
 	}
 	switch o := db.optionsFiles.stored; {
-	case o.damage != nil:
-		db.optionsFiles.stored = &optionsFile{needsRewrite: true}
-	case !o.own && !lost:
+	case o.Damage != nil:
+		db.optionsFiles.stored = &optionsfile.File{NeedsRewrite: true}
+	case !o.Own && !lost:
 		return nil // the next open has to check RocksDB's tables first
 	}
 	return db.optionsFiles.save(db.families.all(), db.set.NewFileNum)
@@ -106,20 +107,20 @@ func (r *repairer) saveOptions() error {
 // found yet. The file has no IDs, but lists the families in ascending order of ID. Each group holds
 // the names that the file lists between two families whose IDs are known.
 func (r *repairer) unplacedFamilies() (groups []familyNames) {
-	if r.confirmed || r.db.optionsFiles.stored.damage != nil {
+	if r.confirmed || r.db.optionsFiles.stored.Damage != nil {
 		return nil
 	}
 	groups = []familyNames{{before: math.MaxUint32}}
-	for _, s := range r.db.optionsFiles.stored.sections {
-		if s.kind != familySectionKind || s.get(keyID) != "" {
+	for _, s := range r.db.optionsFiles.stored.Sections {
+		if s.Kind != optionsfile.FamilySectionKind || s.Get(optionsfile.KeyID) != "" {
 			continue
 		}
 		last := &groups[len(groups)-1]
-		if f := r.db.families.named(s.family); f != nil {
+		if f := r.db.families.named(s.Family); f != nil {
 			last.before = f.meta.ID
 			groups = append(groups, familyNames{after: f.meta.ID, before: math.MaxUint32})
 		} else {
-			last.names = append(last.names, s.family)
+			last.names = append(last.names, s.Family)
 		}
 	}
 	return groups
@@ -181,22 +182,11 @@ func (r *repairer) recoverEmptyFamilies() error {
 	return nil
 }
 
-// showsDrop reports whether o proves that a column family that once existed has been dropped. The
-// engine lists the ID of a family before it creates it. RocksDB lists no IDs.
-func (o *optionsFile) showsDrop(id uint32) bool {
-	if o.damage != nil || o.family(DefaultFamily) == nil {
-		return false
-	}
-	text := strconv.FormatUint(uint64(id), 10)
-	// A section without an ID could be the family's.
-	return o.dropped[text] || (o.byID[text] == nil && !o.unnumbered)
-}
-
 // familyWithID returns a column family, or nil if it has been dropped. If the manifest has never
 // had the family, familyWithID recreates it with the given name and comparator, which may be empty.
 func (r *repairer) familyWithID(id uint32, name, comparator string) (*Family, error) {
 	db := r.db
-	if f := db.families.byID(id); f != nil || id <= db.set.MaxColumnFamily() || db.optionsFiles.stored.showsDrop(id) {
+	if f := db.families.byID(id); f != nil || id <= db.set.MaxColumnFamily() || db.optionsFiles.stored.ShowsDrop(id) {
 		return f, nil
 	}
 	order, err := r.storedOrder(name, comparator)
@@ -253,8 +243,8 @@ func checkTableOrder(t *manifest.Table, f *Family) error {
 // names the default family has the comparator that the repair uses for that family.
 func (r *repairer) isDefaultOrderConfirmed() bool {
 	f := r.db.defaultFamily
-	if section := r.db.optionsFiles.stored.family(DefaultFamily); section != nil && r.db.optionsFiles.stored.damage == nil {
-		if order, ok := ikey.FindOrder(section.get(keyComparator), r.db.orders); ok && order.Name() == f.meta.Order.Name() {
+	if section := r.db.optionsFiles.stored.Family(DefaultFamily); section != nil && r.db.optionsFiles.stored.Damage == nil {
+		if order, ok := ikey.FindOrder(section.Get(optionsfile.KeyComparator), r.db.orders); ok && order.Name() == f.meta.Order.Name() {
 			return true
 		}
 	}
@@ -277,6 +267,8 @@ func (r *repairer) leaveOutUnnamedTables() {
 
 // hasOnlyDefaultFamily reports whether nothing shows that another column family has ever existed.
 func (r *repairer) hasOnlyDefaultFamily() bool {
-	isOther := func(s *optionsSection) bool { return s.kind == familySectionKind && s.family != DefaultFamily }
-	return len(r.db.families.all()) == 1 && r.db.set.MaxColumnFamily() == 0 && !slices.ContainsFunc(r.db.optionsFiles.stored.sections, isOther)
+	isOther := func(s *optionsfile.Section) bool {
+		return s.Kind == optionsfile.FamilySectionKind && s.Family != DefaultFamily
+	}
+	return len(r.db.families.all()) == 1 && r.db.set.MaxColumnFamily() == 0 && !slices.ContainsFunc(r.db.optionsFiles.stored.Sections, isOther)
 }

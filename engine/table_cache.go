@@ -22,6 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
+	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -379,7 +380,7 @@ func checkSupported(r *sstable.Reader, order *ikey.Order) error {
 }
 
 func checkNotDBWithTTL(p sstable.Properties) error {
-	if namesDBWithTTL(p.MergeOperator) {
+	if optionsfile.NamesDBWithTTL(p.MergeOperator) {
 		return errorf(ErrUnsupported, "table was written by RocksDB's DBWithTTL, which appends a timestamp to each value")
 	}
 	return nil
