@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -142,7 +143,7 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	defer states.unref()
-	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.now().UTC(), Source: absolute(db.dir), DatabaseID: db.set.DBID()}}
+	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.now().UTC(), Source: dbdir.Absolute(db.dir), DatabaseID: db.set.DBID()}}
 	for _, rs := range states {
 		if err := w.storeVersion(db, rs.version, c); err != nil {
 			return BackupInfo{}, err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
@@ -32,7 +33,7 @@ import (
 // only when all of its files are durable, and is removed before they are. Readers take no lock.
 const (
 	backupPrefix   = "backup-"
-	backupFilesDir = backupPrefix + "files"
+	backupFilesDir = filename.BackupFilesDir
 	backupTempDir  = backupPrefix + "temp"
 	backupLockFile = backupPrefix + "lock"
 
@@ -111,7 +112,7 @@ func openBackupDir(fsys vfs.FS, dir string, create bool) (*backupDir, error) {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) && !create {
 		return nil, errorf(ErrInvalidArgument, "%s is not a backup directory: it does not exist", dir)
 	}
-	bound, err := bindDir(fsys, dir, !create)
+	bound, err := dbdir.Bind(fsys, dir, !create)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
@@ -46,7 +47,7 @@ func (db *DB) checkpoint(dir string) (err error) {
 	if err := checkEmptyDir(callerFS, dir); err != nil {
 		return err
 	}
-	parent, err := bindDir(callerFS, vfs.ParentDir(dir), false)
+	parent, err := dbdir.Bind(callerFS, vfs.ParentDir(dir), false)
 	if err != nil {
 		return err
 	}

@@ -208,3 +208,22 @@ func (db *DB) releaseMemtables() {
 	}
 	db.immutable = nil
 }
+
+// unrefDir drops one of the two references to the bound directory. Close holds one, and the open
+// files hold the other, because a reader that outlives Close may still have to open a table.
+func (db *DB) unrefDir() {
+	if db.dirRefs.Add(-1) == 0 {
+		db.fs.Close()
+	}
+}
+
+// callerFS returns the file system for paths that the caller of a method has passed. A relative
+// path keeps referring to the present working directory until release is called.
+func (db *DB) callerFS() (_ vfs.FS, release func()) {
+	bound, err := vfs.Bind(db.tables.files, ".")
+	if err != nil {
+		// Absolute paths work without a usable working directory, and relative ones will fail.
+		return db.tables.files, func() {}
+	}
+	return bound, bound.Close
+}

@@ -73,9 +73,9 @@
 // # Source files
 //
 //   - The handle and its settings: db.go, options.go, errors.go, events.go, callbacks.go, fs.go
-//   - Opening: open.go, open_read_only.go, open_tables.go, directory.go
+//   - Opening: open.go, open_read_only.go, open_tables.go
 //   - Recovery: recover*.go, close_record.go, dropped_tail.go
-//   - RocksDB's databases: owner.go, features.go, other_dirs.go, foreign_writes.go
+//   - RocksDB's databases: features.go, other_dirs.go, foreign_writes.go
 //   - Column families: family*.go, options_file.go
 //   - Writes: write.go, batch*.go, open_range.go, commit.go, memtables.go, wal_error.go
 //   - Backpressure: stall.go

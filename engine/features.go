@@ -8,8 +8,8 @@ import (
 	"io/fs"
 	"math"
 
-	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
@@ -21,7 +21,7 @@ import (
 // Open must refuse a database before it changes or creates any file. It learns about the owner and
 // the features in these steps, none of which writes:
 //
-//  1. directory.holdsDatabase identifies the owner from file names, magic numbers and OPTIONS.
+//  1. directory.HoldsDatabase identifies the owner from file names, magic numbers and OPTIONS.
 //  2. loadManifest checks the settings, the tree, and that all files are in this directory.
 //  3. openTables checks the format and the properties of each table and blob file.
 //  4. Replay checks each batch in the WAL. If it has to flush before it has seen the last batch,
@@ -47,11 +47,11 @@ func (db *DB) probeIfNeverLocked() error {
 
 // probe runs the checks of Open on a separate, read-only DB.
 func (db *DB) probe() (err error) {
-	dir, err := listDirectory(db.fs, db.dir)
+	dir, err := dbdir.List(db.fs, db.dir)
 	if err != nil {
 		return dberr.ExplainUnreadable(err, db.dir)
 	}
-	if exists, err := dir.holdsDatabase(); !exists || db.opts.ErrorIfExists {
+	if exists, err := dir.HoldsDatabase(); !exists || db.opts.ErrorIfExists {
 		return err
 	}
 	o := &db.opts
@@ -74,7 +74,7 @@ func (db *DB) probe() (err error) {
 
 // loadManifest sets db.set and the column families. It returns ErrUnsupported if the database
 // cannot be read correctly or, if writable is true, if a write would harm the RocksDB that owns it.
-func (db *DB) loadManifest(dir *directory, writable bool) error {
+func (db *DB) loadManifest(dir *dbdir.Listing, writable bool) error {
 	err := db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
 		if err := db.optionsFiles.stored.Damage; err != nil {
 			return nil, err
@@ -90,10 +90,10 @@ func (db *DB) loadManifest(dir *directory, writable bool) error {
 }
 
 // loadManifestWith is like loadManifest, but takes db.set from load.
-func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*manifest.Set, error)) (err error) {
+func (db *DB) loadManifestWith(dir *dbdir.Listing, writable bool, load func() (*manifest.Set, error)) (err error) {
 	o := &optionsfile.File{}
-	if dir.has(filename.Options) {
-		if o, err = dir.readOptions(dir.newest(filename.Options)); err != nil {
+	if dir.Has(filename.Options) {
+		if o, err = dir.ReadOptions(dir.Newest(filename.Options)); err != nil {
 			return err
 		}
 	}
@@ -139,21 +139,21 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 	if err := o.CheckWritable(); err != nil {
 		return err
 	}
-	if err := checkNotInBackup(db.opts.FS, db.dir); err != nil {
+	if err := dbdir.CheckNotInBackup(db.opts.FS, db.dir); err != nil {
 		return err
 	}
 	return db.set.CheckWritable()
 }
 
 // checkWAL returns ErrUnsupported if replay would refuse a batch in the live WAL segments.
-func (db *DB) checkWAL(dir *directory, writable bool) error {
+func (db *DB) checkWAL(dir *dbdir.Listing, writable bool) error {
 	return db.checkLogs(dir, max(db.set.LogNum(), db.set.MinLogToKeep()), math.MaxUint64, writable)
 }
 
 // checkLogs returns ErrUnsupported for an unsupported batch in the WAL segments in [first, end).
-func (db *DB) checkLogs(dir *directory, first, end uint64, writable bool) error {
+func (db *DB) checkLogs(dir *dbdir.Listing, first, end uint64, writable bool) error {
 	a := &batchAdapter{db: db, writable: writable}
-	for _, num := range dir.nums[filename.Log] {
+	for _, num := range dir.Nums[filename.Log] {
 		if num < first || num >= end {
 			continue
 		}
@@ -176,7 +176,7 @@ func (a *batchAdapter) checkLog(num uint64) error {
 	defer rd.Close()
 	for {
 		rec, off, err := rd.Next()
-		if err == io.EOF || isDamage(err) {
+		if err == io.EOF || dberr.IsDamagedLog(err) {
 			return nil
 		}
 		if err != nil {
@@ -186,13 +186,6 @@ func (a *batchAdapter) checkLog(num uint64) error {
 			return fmt.Errorf("record at %#x: %w", off, err)
 		}
 	}
-}
-
-// isDamage reports whether err is about damaged or torn contents of a log or a manifest.
-func isDamage(err error) bool {
-	var torn *wal.TornError
-	_, corrupted := corrupt.As(err)
-	return corrupted || errors.As(err, &torn)
 }
 
 // batchAdapter checks the batches in RocksDB's WAL, and numbers them as this engine would have. It

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/entity"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
@@ -30,11 +31,11 @@ import (
 // open therefore checks the tables.
 
 // loadCopy compares s.stored with its copy. It sets s.own if the copy is intact and differs.
-func (s *optionsFiles) loadCopy(dir *directory) (err error) {
+func (s *optionsFiles) loadCopy(dir *dbdir.Listing) (err error) {
 	o := s.stored
 	kept := &optionsfile.File{}
-	if dir.has(filename.OptionsCopy) {
-		if kept, err = optionsfile.Read(dir.fs, dir.path, filename.Base(filename.OptionsCopy, 0)); err != nil {
+	if dir.Has(filename.OptionsCopy) {
+		if kept, err = optionsfile.Read(dir.Fs, dir.Path, filename.Base(filename.OptionsCopy, 0)); err != nil {
 			return err
 		}
 	}
@@ -59,10 +60,10 @@ func (s *optionsFiles) loadCopy(dir *directory) (err error) {
 // loadForeign sets s.foreign, and returns the engine's last OPTIONS file. That is kept, which comes
 // from CAMBIUM-OPTIONS, unless kept is missing or damaged. RocksDB retains some earlier OPTIONS
 // files, so loadForeign then looks for the engine's among them.
-func (s *optionsFiles) loadForeign(dir *directory, kept *optionsfile.File) (*optionsfile.File, error) {
+func (s *optionsFiles) loadForeign(dir *dbdir.Listing, kept *optionsfile.File) (*optionsfile.File, error) {
 	s.foreign = nil
-	for _, num := range dir.nums[filename.Options] {
-		o, err := dir.readOptions(num)
+	for _, num := range dir.Nums[filename.Options] {
+		o, err := dir.ReadOptions(num)
 		switch {
 		case err != nil:
 			return nil, err

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
@@ -142,13 +143,13 @@ func (f *Family) pickL0Slice(v *manifest.Version, busy *compaction.Reservations)
 // removeOrphansEarly deletes the output of interrupted flushes and compactions before recovery
 // writes anything. On a nearly full disk, that output may be holding the reserve's space. The
 // caller must have checked the whole WAL against the manifest.
-func (db *DB) removeOrphansEarly(dir *directory) {
+func (db *DB) removeOrphansEarly(dir *dbdir.Listing) {
 	versions := db.set.All()
 	defer versions.Unref()
 	live := liveFiles(versions)
 	var orphans []string
 	for _, kind := range []filename.Type{filename.Table, filename.Blob} {
-		for _, num := range dir.nums[kind] {
+		for _, num := range dir.Nums[kind] {
 			if !live[obsoleteFile{kind, num}] {
 				orphans = append(orphans, filename.Path(db.dir, kind, num))
 			}

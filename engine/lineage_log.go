@@ -18,7 +18,7 @@ const maxInfoLogBytes = 256 << 20
 func (r *repairer) readLoggedLineages() error {
 	history := compactionHistory{inputs: map[uint64][]uint64{}, jobs: map[uint64][]uint64{}}
 	// A crash lets RocksDB reuse a file number, so later files take precedence.
-	old := slices.DeleteFunc(slices.Clone(r.dir.names), func(name string) bool { return !strings.HasPrefix(name, "LOG.old.") })
+	old := slices.DeleteFunc(slices.Clone(r.dir.Names), func(name string) bool { return !strings.HasPrefix(name, "LOG.old.") })
 	for _, name := range append(old, filename.Base(filename.InfoLog, 0)) {
 		text, err := vfs.ReadFile(r.db.fs, filename.Join(r.db.dir, name), maxInfoLogBytes)
 		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
@@ -92,7 +93,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	if opts == nil || (opts.FS == nil && opts.MaxOpenFiles == 0) {
 		files.Join(&sharedFiles, sharedFilesLimit())
 	}
-	bound, err := bindDir(files, dir, readOnly)
+	bound, err := dbdir.Bind(files, dir, readOnly)
 	if err != nil {
 		files.Leave()
 		if info, e := o.FS.Stat(dir); e == nil && info.Mode().IsRegular() {
@@ -164,12 +165,12 @@ func (db *DB) open(keepWAL bool) error {
 	if err := db.lockDir(); err != nil {
 		return err
 	}
-	dir, err := listDirectory(db.fs, db.dir)
+	dir, err := dbdir.List(db.fs, db.dir)
 	if err != nil {
 		return err
 	}
-	names := dir.names
-	exists, err := dir.holdsDatabase()
+	names := dir.Names
+	exists, err := dir.HoldsDatabase()
 	if err != nil {
 		return err
 	}
@@ -182,7 +183,7 @@ func (db *DB) open(keepWAL bool) error {
 			return err
 		}
 		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail, filename.Repaired} { // DestroyDB leaves them
-			if !dir.has(t) {
+			if !dir.Has(t) {
 				continue
 			}
 			if err := db.fs.Remove(filename.Path(db.dir, t, 0)); err != nil {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -88,12 +89,12 @@ func keepsChanging(last error) error {
 }
 
 func (db *DB) openReadOnly() error {
-	dir, err := listDirectory(db.fs, db.dir)
+	dir, err := dbdir.List(db.fs, db.dir)
 	if err != nil {
 		return dberr.ExplainUnreadable(err, db.dir)
 	}
-	names := dir.names
-	exists, err := dir.holdsDatabase()
+	names := dir.Names
+	exists, err := dir.HoldsDatabase()
 	if err != nil {
 		return err
 	}
@@ -115,7 +116,7 @@ func (db *DB) openReadOnly() error {
 		return err
 	}
 	_, replayErr := db.replayIntoMemory(names, closed)
-	now, err := listDirectory(db.fs, db.dir)
+	now, err := dbdir.List(db.fs, db.dir)
 	if err != nil {
 		return err
 	}
@@ -130,13 +131,13 @@ func (db *DB) openReadOnly() error {
 
 // checkOptionsAreCurrent returns an error if a writer has changed the OPTIONS file since it was
 // read. The manifest may then have a column family whose merge operator is only in the new one.
-func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
-	if !now.has(filename.Options) {
+func (db *DB) checkOptionsAreCurrent(dir, now *dbdir.Listing) error {
+	if !now.Has(filename.Options) {
 		return nil
 	}
-	num := now.newest(filename.Options)
+	num := now.Newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
-	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.Size) {
+	if err == nil && (num != dir.Newest(filename.Options) || info.Size() != db.optionsFiles.stored.Size) {
 		err = errKeepsChanging
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
@@ -85,8 +86,8 @@ func (s *optionsFiles) save(families []*Family, newFileNum func() uint64) error 
 	}
 	s.stored = optionsfile.New(name, text)
 	s.stored.Appendable = true
-	if dir, err := listDirectory(s.fs, s.dir); err == nil {
-		for _, old := range dir.nums[filename.Options] {
+	if dir, err := dbdir.List(s.fs, s.dir); err == nil {
+		for _, old := range dir.Nums[filename.Options] {
 			if old < num {
 				_ = s.fs.Remove(filename.Path(s.dir, filename.Options, old)) // only the newest file counts
 			}

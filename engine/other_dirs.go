@@ -4,11 +4,10 @@ import (
 	"errors"
 	"io/fs"
 	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 )
@@ -19,49 +18,25 @@ import (
 // path there, which goes stale when the directory is renamed or copied, and a relative path depends
 // on a working directory that is not recorded. The files decide instead: every time RocksDB opens a
 // database, it leaves a live WAL segment in the WAL's directory.
-func (db *DB) checkWALDir(dir *directory, o *optionsfile.File, writable bool) error {
+func (db *DB) checkWALDir(dir *dbdir.Listing, o *optionsfile.File, writable bool) error {
 	walDir := o.Get("wal_dir")
 	if walDir == "" || (path.IsAbs(walDir) && db.isOwnDir(db.opts.FS, walDir)) {
 		return nil
 	}
 	// RocksDB creates a segment just before it starts a new manifest. An older segment was left
 	// behind when wal_dir was first set.
-	newest := dir.newest(filename.Log)
-	here := dir.has(filename.Log) && newest >= db.set.LogNum() && (db.set.LogExists() || newest+1 >= db.set.ManifestNum())
-	other := findWALDir(db.opts.FS, db.dir, walDir)
+	newest := dir.Newest(filename.Log)
+	here := dir.Has(filename.Log) && newest >= db.set.LogNum() && (db.set.LogExists() || newest+1 >= db.set.ManifestNum())
+	other := dbdir.FindWALDir(db.opts.FS, db.dir, walDir)
 	switch {
 	case other == nil && here:
 		return nil
-	case other == nil && !dir.has(filename.Log, filename.LockFile, filename.Identity):
+	case other == nil && !dir.Has(filename.Log, filename.LockFile, filename.Identity):
 		return nil // a checkpoint that has never been opened, and whose WAL was empty
-	case other != nil && here && !writable && !other.hasLogBetween(newest, dir.newest(filename.Options)):
+	case other != nil && here && !writable && !other.HasLogBetween(newest, dir.Newest(filename.Options)):
 		return nil // a copy with its own WAL; RocksDB would look for new writes in the other one
 	}
 	return o.Refuse("wal_dir "+walDir, "WAL files must be in the database directory; move them there, then remove the setting from the file")
-}
-
-// hasLogBetween reports whether the directory has a WAL segment numbered above lo and below hi.
-func (d *directory) hasLogBetween(lo, hi uint64) bool {
-	return slices.ContainsFunc(d.nums[filename.Log], func(num uint64) bool { return lo < num && num < hi })
-}
-
-// findWALDir returns the separate WAL directory that the setting walDir may refer to, or nil. Such
-// a directory is empty or has WAL files, and is not a database itself. A relative setting is tried
-// from the working directory, from dir and from each of dir's ancestors.
-func findWALDir(fsys vfs.FS, dir, walDir string) *directory {
-	paths := []string{walDir}
-	for base := absolute(dir); !path.IsAbs(walDir); base = path.Dir(base) {
-		paths = append(paths, path.Join(base, walDir))
-		if base == path.Dir(base) {
-			break
-		}
-	}
-	for _, p := range paths {
-		if d, err := listDirectory(fsys, p); err == nil && !d.has(filename.Current) && (len(d.names) == 0 || d.has(filename.Log)) {
-			return d
-		}
-	}
-	return nil
 }
 
 // These match the lines of RocksDB's LOG file that name the first of db_paths and the database
@@ -73,7 +48,7 @@ var (
 
 // checkTablesAreHere returns ErrUnsupported if RocksDB keeps the database's tables or blob files
 // somewhere else. The manifest shows this for all of db_paths but the first.
-func (db *DB) checkTablesAreHere(dir *directory) error {
+func (db *DB) checkTablesAreHere(dir *dbdir.Listing) error {
 	refuse := func(evidence string) error {
 		return errorf(ErrUnsupported, "%s: tables must be in the database directory, and db_paths and cf_paths are not supported", evidence)
 	}
@@ -81,7 +56,7 @@ func (db *DB) checkTablesAreHere(dir *directory) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	if t, d := loggedTableDir.FindSubmatch(log), loggedDatabaseDir.FindSubmatch(log); t != nil && d != nil && !dir.has(filename.Table) {
+	if t, d := loggedTableDir.FindSubmatch(log), loggedDatabaseDir.FindSubmatch(log); t != nil && d != nil && !dir.Has(filename.Table) {
 		if tables := string(t[1]); path.Clean(tables) != path.Clean(string(d[1])) && !db.isOwnDir(db.opts.FS, tables) {
 			return refuse("RocksDB's LOG places the tables in " + tables)
 		}
@@ -91,21 +66,13 @@ func (db *DB) checkTablesAreHere(dir *directory) error {
 	for _, v := range versions {
 		for _, t := range slices.Concat(v.Levels[:]...) {
 			// A mirror shows that Cambium has used the directory, so the tables used to be here.
-			if dir.has(filename.Options) && !dir.has(filename.Table, filename.Mirror) {
+			if dir.Has(filename.Options) && !dir.Has(filename.Table, filename.Mirror) {
 				return refuse("all tables in RocksDB's manifest are elsewhere or lost")
 			}
 			if t.OldestBlob != 0 && v.Blobs[t.OldestBlob] == nil {
-				return foreignOwner("RocksDB's stacked BlobDB", filename.Base(filename.Table, t.Num)+" refers to a blob file outside the manifest")
+				return dbdir.ForeignOwner("RocksDB's stacked BlobDB", filename.Base(filename.Table, t.Num)+" refers to a blob file outside the manifest")
 			}
 		}
 	}
 	return nil
-}
-
-// absolute returns p as a clean absolute path, if the working directory is known.
-func absolute(p string) string {
-	if abs, err := filepath.Abs(p); err == nil {
-		return abs
-	}
-	return path.Clean(p)
 }

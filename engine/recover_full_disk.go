@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 	"github.com/cambiumdb/cambium/wal"
@@ -41,11 +42,11 @@ func (k *keptWAL) has(name string) bool {
 
 // openWithoutFlush finishes an Open whose flush has failed with flushErr. It returns that error if
 // the WAL is RocksDB's, or if all writes are in the backlog file, whose copy would not fit either.
-func (db *DB) openWithoutFlush(dir *directory, closed sidecar.CloseRecord, flushErr error) error {
+func (db *DB) openWithoutFlush(dir *dbdir.Listing, closed sidecar.CloseRecord, flushErr error) error {
 	db.reserve.resize(baseReserveBytes, unlimited) // takes back the space of the discarded tables
 	db.reserve.lowSpace.Store(true)
 	db.droppedTails = nil // the replay finds them again
-	r, err := db.replayIntoMemory(dir.names, closed)
+	r, err := db.replayIntoMemory(dir.Names, closed)
 	if err != nil {
 		return err
 	}
@@ -62,13 +63,13 @@ func (db *DB) openWithoutFlush(dir *directory, closed sidecar.CloseRecord, flush
 		return flushErr
 	}
 	k.backlog = continuation(r.backlog, k.last().lastSeq, math.MaxUint64, math.MaxUint64)
-	for _, num := range dir.nums[filename.Log] {
+	for _, num := range dir.Nums[filename.Log] {
 		if num > r.minLog && !k.has(filename.Base(filename.Log, num)) {
 			k.unused = append(k.unused, num)
 		}
 	}
 	db.removeOrphansEarly(dir)
-	return db.start(nil, k, dir.names)
+	return db.start(nil, k, dir.Names)
 }
 
 // continueWAL takes the steps of keptWAL, and leaves the flush to the scheduler.

@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -120,7 +121,7 @@ type repairer struct {
 	ctx    context.Context
 	db     *DB // read-only with the Set from loadTree, except in an onlineRepairer
 	opts   RepairOptions
-	dir    *directory
+	dir    *dbdir.Listing
 	report RepairReport
 
 	tree        *manifest.Salvaged  // its Set is nil if no manifest is readable
@@ -144,10 +145,10 @@ type repairer struct {
 }
 
 func (r *repairer) run() (_ *RepairReport, err error) {
-	if r.dir, err = listDirectory(r.db.fs, r.db.dir); err != nil {
+	if r.dir, err = dbdir.List(r.db.fs, r.db.dir); err != nil {
 		return nil, dberr.ExplainUnreadable(err, r.db.dir)
 	}
-	if exists, err := r.dir.holdsDatabase(); err != nil && !errors.Is(err, ErrCorruption) {
+	if exists, err := r.dir.HoldsDatabase(); err != nil && !errors.Is(err, ErrCorruption) {
 		return nil, err
 	} else if err == nil && !exists {
 		return nil, errorf(ErrNotDatabase, "%s holds no database: check the path", r.db.dir)
@@ -378,6 +379,6 @@ func (r *repairer) setAside(name string) {
 
 // exists reports whether the directory had the file when the repair began.
 func (r *repairer) exists(name string) bool {
-	_, found := slices.BinarySearch(r.dir.names, name)
+	_, found := slices.BinarySearch(r.dir.Names, name)
 	return found
 }

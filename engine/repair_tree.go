@@ -24,7 +24,7 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 	}
 	r.complete = r.tree.Set != nil && r.tree.Damage == nil
 	name := filename.Base(filename.Mirror, 0)
-	if r.dir.has(filename.Mirror) {
+	if r.dir.Has(filename.Mirror) {
 		mirror, err := manifest.Salvage(db.fs, db.dir, name, r.db.orders...)
 		if err != nil {
 			return nil, err
@@ -63,7 +63,7 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 // the newest readable one.
 func (r *repairer) loadManifests(closed sidecar.CloseRecord) error {
 	db, current := r.db, filename.Base(filename.Current, 0)
-	nums := slices.Clone(r.dir.nums[filename.Manifest])
+	nums := slices.Clone(r.dir.Nums[filename.Manifest])
 	slices.Reverse(nums)
 	num, err := filename.ReadCurrent(db.fs, db.dir)
 	switch {
@@ -107,7 +107,7 @@ func (r *repairer) loadManifests(closed sidecar.CloseRecord) error {
 // preferNewestManifest handles a CURRENT and a manifest that were put back from an older copy. If
 // r.tree lacks files, it switches to the newest manifest, provided that this one lacks none.
 func (r *repairer) preferNewestManifest() error {
-	name := filename.Base(filename.Manifest, r.dir.newest(filename.Manifest))
+	name := filename.Base(filename.Manifest, r.dir.Newest(filename.Manifest))
 	if r.tree.Set == nil || r.treeIsStale || r.treeFile == name || r.hasFilesOf(r.tree) {
 		return nil
 	}
@@ -155,7 +155,7 @@ func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
 		r.closed = c
 	}
 	// Any writer that has opened the database since has left a file with a higher number.
-	highest := max(r.dir.newest(filename.Table), r.dir.newest(filename.Log), r.dir.newest(filename.Options))
+	highest := max(r.dir.Newest(filename.Table), r.dir.Newest(filename.Log), r.dir.Newest(filename.Options))
 	reopened := highest >= *r.tree.State[0].NextFileNum && highest > c.Log
 	switch {
 	case c.Manifest+1 != r.tree.FirstFileNum && c.Manifest+2 != r.tree.FirstFileNum:
@@ -184,7 +184,7 @@ func (r *repairer) chooseTables(walErr error) error {
 		}
 		missing = append(missing, t)
 	}
-	unknown := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Table]), func(num uint64) bool { return known[num] })
+	unknown := slices.DeleteFunc(slices.Clone(r.dir.Nums[filename.Table]), func(num uint64) bool { return known[num] })
 	if r.guessing = r.mustGuess(walErr, unknown); r.guessing {
 		r.merging = true
 		r.addRange(nil, nil, nil, r.treeFile, lostTree)
@@ -242,8 +242,8 @@ func (r *repairer) mustGuess(walErr error, unknown []uint64) bool {
 	if r.complete {
 		return r.treeIsStale && slices.Max(append(unknown, 0)) >= r.tree.FirstFileNum
 	}
-	logs := r.dir.nums[filename.Log]
-	walMoved := !slices.Contains(logs, set.LogNum()) && r.dir.newest(filename.Log) > set.LogNum()
+	logs := r.dir.Nums[filename.Log]
+	walMoved := !slices.Contains(logs, set.LogNum()) && r.dir.Newest(filename.Log) > set.LogNum()
 	return walErr != nil || walMoved || len(unknown) > 0
 }
 

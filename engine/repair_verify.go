@@ -349,7 +349,7 @@ func (r *repairer) verifyBlob(b *repairBlob) error {
 // hold keys and values. The next Open would delete them.
 func (r *repairer) setAsideUnusedBlobs() {
 	refs, known := blobRefs(r.tables), r.treeBlobs()
-	for _, num := range r.dir.nums[filename.Blob] {
+	for _, num := range r.dir.Nums[filename.Blob] {
 		_, inTree := known[num]
 		if _, used := refs[num]; !used && (inTree || !r.confirmed) {
 			r.setAside(filename.Base(filename.Blob, num))

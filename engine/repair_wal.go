@@ -22,7 +22,7 @@ func (r *repairer) checkWAL() error {
 	if err := db.checkWAL(r.dir, true); err != nil || r.tree.Set == nil {
 		return err
 	}
-	tails, err := db.trialReplay(r.dir.names, r.closed)
+	tails, err := db.trialReplay(r.dir.Names, r.closed)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (r *repairer) salvageWAL(damage error) error {
 			r.addRange(nil, nil, nil, file, lostWrites)
 		}
 	}
-	for _, num := range r.dir.nums[filename.Log] {
+	for _, num := range r.dir.Nums[filename.Log] {
 		name := filename.Base(filename.Log, num)
 		if r.guessing || (damage != nil && slices.Contains(logs, num)) {
 			r.setAside(name)
@@ -121,7 +121,7 @@ func (r *repairer) salvageWAL(damage error) error {
 // segment that the later ones do not continue.
 func (r *repairer) liveLogs() ([]uint64, error) {
 	first := max(r.db.set.LogNum(), r.db.set.MinLogToKeep())
-	logs := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Log]), func(num uint64) bool { return num < first })
+	logs := slices.DeleteFunc(slices.Clone(r.dir.Nums[filename.Log]), func(num uint64) bool { return num < first })
 	for i := len(logs) - 1; i > 0 && r.guessing; i-- {
 		rec, err := r.readFirstRecord(logs[i])
 		if err != nil {
@@ -129,7 +129,7 @@ func (r *repairer) liveLogs() ([]uint64, error) {
 		}
 		// If no table is newer than the gap, a live segment has been lost instead.
 		h, ok := batch.ParseLogHeader(logData(rec))
-		if ok && h.PrevLog != logs[i-1] && r.dir.newest(filename.Table) > max(h.PrevLog, logs[i-1]) {
+		if ok && h.PrevLog != logs[i-1] && r.dir.Newest(filename.Table) > max(h.PrevLog, logs[i-1]) {
 			return logs[i:], nil
 		}
 	}

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
@@ -91,7 +91,7 @@ func restore(ctx context.Context, from string, id int, dir string, opts *Options
 			return err
 		}
 		info = c.BackupInfo
-		target, err := bindDir(o.FS, dir, false)
+		target, err := dbdir.Bind(o.FS, dir, false)
 		if err != nil {
 			return err
 		}
@@ -104,10 +104,6 @@ func restore(ctx context.Context, from string, id int, dir string, opts *Options
 	return info, err
 }
 
-// restoreMarker is a file that exists, and is locked, while Restore fills a directory. CURRENT is
-// written last, so the marker without CURRENT means that the restore is unfinished.
-const restoreMarker = "CAMBIUM-RESTORING"
-
 // restore copies backup c to the existing directory dir.
 func (d *backupDir) restore(ctx context.Context, c *backupCatalog, fsys vfs.FS, dir string) error {
 	image, err := c.image()
@@ -117,7 +113,7 @@ func (d *backupDir) restore(ctx context.Context, c *backupCatalog, fsys vfs.FS, 
 	if _, err := restoreLeftovers(fsys, dir); err != nil {
 		return err
 	}
-	marker := dir + "/" + restoreMarker
+	marker := dir + "/" + filename.RestoreMarker
 	lock, err := fsys.Lock(marker)
 	if err != nil {
 		return err
@@ -164,11 +160,11 @@ func restoreLeftovers(fsys vfs.FS, dir string) (leftovers []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	unfinished := isUnfinishedRestore(names)
+	unfinished := dbdir.IsUnfinishedRestore(names)
 	for _, name := range names {
 		t, _, ours := filename.Parse(name)
 		switch {
-		case filename.BelongsToVolume(name) || (unfinished && (name == restoreMarker || t == filename.LockFile)):
+		case filename.BelongsToVolume(name) || (unfinished && (name == filename.RestoreMarker || t == filename.LockFile)):
 		case unfinished && ours:
 			leftovers = append(leftovers, name)
 		default:
@@ -176,10 +172,4 @@ func restoreLeftovers(fsys vfs.FS, dir string) (leftovers []string, _ error) {
 		}
 	}
 	return leftovers, nil
-}
-
-// isUnfinishedRestore reports whether names are the contents of a directory that Restore has not
-// finished.
-func isUnfinishedRestore(names []string) bool {
-	return slices.Contains(names, restoreMarker) && !slices.Contains(names, filename.Base(filename.Current, 0))
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
+	"github.com/cambiumdb/cambium/internal/lsm/record"
 )
 
 // Package engine exports and documents these errors.
@@ -92,4 +93,11 @@ func IsDamagedFile(err error) bool {
 // NotEmpty returns the error for a directory that must be empty, but has the given entry.
 func NotEmpty(dir, entry string) error {
 	return Errorf(ErrInvalidArgument, "%s is not empty (%s, ...): choose a new directory or remove this one", dir, entry)
+}
+
+// IsDamagedLog reports whether err is about damaged or torn contents of a log or a manifest.
+func IsDamagedLog(err error) bool {
+	var torn *record.TornError
+	_, corrupted := corrupt.As(err)
+	return corrupted || errors.As(err, &torn)
 }

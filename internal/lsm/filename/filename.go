@@ -67,6 +67,13 @@ const OptionsChecksumPrefix = "#cambium.file_crc32="
 // and no CURRENT holds an unfinished import.
 const ImportDir = "CAMBIUM-IMPORTING"
 
+// RestoreMarker is a file that exists, and is locked, while a restore fills a directory. CURRENT is
+// written last, so the marker without CURRENT means that the restore is unfinished.
+const RestoreMarker = "CAMBIUM-RESTORING"
+
+// BackupFilesDir is the subdirectory of a backup directory that holds the tables and blob files.
+const BackupFilesDir = "backup-files"
+
 // BelongsToVolume reports whether a directory with this entry still counts as empty. File systems
 // create such entries in the root of a new volume.
 func BelongsToVolume(name string) bool {
