@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -96,7 +97,7 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 			info, err = w.write(db)
 		}
 		err = classify(err)
-		changed := (errors.Is(err, ErrCorruption) || errors.Is(err, errSuperseded)) && db.manifestChanged()
+		changed := (errors.Is(err, ErrCorruption) || errors.Is(err, tablecache.ErrSuperseded)) && db.manifestChanged()
 		db.Close()
 		if err == nil {
 			return info, nil
@@ -183,18 +184,18 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	}
 	for _, t := range slices.Concat(v.Levels[:]...) {
 		err := once(t.Num, func() (backupFile, error) {
-			r, err := db.tables.acquire(t)
+			r, err := db.tables.Acquire(t)
 			if err != nil {
 				return backupFile{}, err
 			}
-			defer r.release()
+			defer r.Release()
 			return w.storeTable(r.File(), t)
 		})
 		if err != nil {
 			return err
 		}
 	}
-	dead, _, err := db.tables.findDeadRecords(w.ctx, v, punchable)
+	dead, _, err := findDeadRecords(w.ctx, db.tables, v, punchable)
 	if err != nil {
 		return err
 	}
@@ -203,7 +204,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	var failed error
 	for _, b := range v.Snapshot().BlobsAdded {
 		err := once(b.Num, func() (backupFile, error) {
-			r, err := db.tables.blob(v.ID, b.Num)
+			r, err := db.tables.Blob(v.ID, b.Num)
 			if err != nil {
 				return backupFile{}, err
 			}
@@ -247,7 +248,7 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, 
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
-func (w *backupWriter) storeBlob(src vfs.File, ts *tableCache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
+func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
 	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
 	return w.dir.store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
 		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: v.ID})
@@ -255,7 +256,7 @@ func (w *backupWriter) storeBlob(src vfs.File, ts *tableCache, v *manifest.Versi
 			return err
 		}
 		defer r.Close()
-		if err := ts.verifyRecords(w.ctx, v, b.Num, r, dead); err != nil {
+		if err := verifyRecords(w.ctx, ts, v, b.Num, r, dead); err != nil {
 			return fmt.Errorf("%s: %w", name, err) // the error names only the copy
 		}
 		return nil

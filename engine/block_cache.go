@@ -55,7 +55,7 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 	for _, in := range inputs {
 		replaced = append(replaced, in.Tables...)
 	}
-	hits := &db.tables.counters.CacheHits
+	hits := &db.tables.Counters.CacheHits
 	hitsAtStart := hits.Load()
 	var evicted atomic.Int64
 	return func(k cache.Key, phys, raw []byte) {

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 )
 
 // CheckReport is the result of CheckWith.
@@ -66,7 +67,7 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 		if failure := db.panicked.err(); failure != nil {
 			r, err = nil, failure
 		}
-		suspect := errors.Is(err, errSuperseded) || (err == nil && len(r.Problems) > 0)
+		suspect := errors.Is(err, tablecache.ErrSuperseded) || (err == nil && len(r.Problems) > 0)
 		changed := suspect && db.manifestChanged()
 		db.Close()
 		if !changed {

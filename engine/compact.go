@@ -185,7 +185,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		db.damage.recordDrop(plan.Inputs[0].Tables[0].Num, attempt)
 		return nil
 	}
-	if err := db.tables.fillStats(res.Edit); err != nil {
+	if err := db.tables.FillStats(res.Edit); err != nil {
 		db.removeOutputs(res.Edit)
 		return err
 	}
@@ -243,14 +243,14 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		Dir:        db.dir,
 		NewFileNum: db.set.NewFileNum,
 		OpenTable: func(t *manifest.Table) (*sstable.Reader, func(), error) {
-			r, err := db.tables.acquire(t)
+			r, err := db.tables.Acquire(t)
 			if err != nil {
 				return nil, nil, err
 			}
-			return r.Reader, r.release, nil
+			return r.Reader, r.Release, nil
 		},
 		OpenBlob: func(num uint64) (*blob.Reader, func(), error) {
-			r, err := db.tables.blob(f.meta.ID, num)
+			r, err := db.tables.Blob(f.meta.ID, num)
 			return r, func() {}, err
 		},
 		WriterOptions: func(level int) sstable.WriterOptions {

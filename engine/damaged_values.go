@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -23,7 +24,7 @@ import (
 // report those records again.
 type damagedValues struct {
 	num  uint64
-	file sectorFile
+	file tablecache.SectorFile
 	gap  *blob.Gap // nil if the whole file is affected
 
 	after []byte // the lowest key that readGap has found after the gap, or nil
@@ -36,11 +37,11 @@ const (
 
 // repairedBlobs returns the file numbers in CAMBIUM-REPAIRED. A damaged list counts as empty,
 // because that only makes a check report the damage again.
-func (ts *tableCache) repairedBlobs() (nums []uint64, _ error) {
-	path := filename.Path(ts.dir, filename.Repaired, 0)
-	b, err := vfs.ReadFile(ts.fs, path, maxRepairedBytes)
+func repairedBlobs(fsys vfs.FS, dir string) (nums []uint64, _ error) {
+	path := filename.Path(dir, filename.Repaired, 0)
+	b, err := vfs.ReadFile(fsys, path, maxRepairedBytes)
 	if errors.Is(err, syscall.EIO) { // a second EIO means a bad sector, which is damage
-		b, err = vfs.ReadFile(ts.fs, path, maxRepairedBytes)
+		b, err = vfs.ReadFile(fsys, path, maxRepairedBytes)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
 		return nil, err
@@ -55,7 +56,7 @@ func (ts *tableCache) repairedBlobs() (nums []uint64, _ error) {
 func (db *DB) addRepairedBlob(num uint64) error {
 	versions := db.set.All()
 	defer versions.Unref()
-	others, err := db.tables.repairedBlobs()
+	others, err := repairedBlobs(db.fs, db.dir)
 	if err != nil {
 		return err
 	}
@@ -73,15 +74,15 @@ func writeRepairedBlobs(fsys vfs.FS, dir string, tempNum uint64, nums []uint64) 
 
 // verifyRecords is like r.Verify for blob file num. If the file has been repaired, it ignores
 // damaged records to which no table of version refers.
-func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
+func verifyRecords(ctx context.Context, ts *tablecache.Cache, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
 	_, damage := r.Verify(ctx, dead)
 	if !dberr.IsDamagedFile(damage) {
 		return damage
 	}
-	if repaired, err := ts.repairedBlobs(); !slices.Contains(repaired, num) {
+	if repaired, err := repairedBlobs(ts.FS, ts.Dir); !slices.Contains(repaired, num) {
 		return cmp.Or(err, damage)
 	}
-	d := &damagedValues{num: num, file: sectorFile{r.File(), filename.Base(filename.Blob, num)}}
+	d := &damagedValues{num: num, file: tablecache.SectorFile{File: r.File(), Base: filename.Base(filename.Blob, num)}}
 	if err := d.findGap(ctx, version, dead); err != nil || d.gap == nil {
 		return damage
 	}
@@ -93,12 +94,12 @@ func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Versi
 
 // findGap sets d.gap if the damage is limited to records.
 func (d *damagedValues) findGap(ctx context.Context, version *manifest.Version, dead *blob.DeadSet) (err error) {
-	d.gap, err = blob.FindGap(ctx, zeroFillFile{d.file}, version.ID, dead)
+	d.gap, err = blob.FindGap(ctx, tablecache.ZeroFillFile{SectorFile: d.file}, version.ID, dead)
 	return err
 }
 
 // referrers returns the tables that may refer to an unreadable value.
-func (d *damagedValues) referrers(ctx context.Context, ts *tableCache, version *manifest.Version) (tables []*manifest.Table, _ error) {
+func (d *damagedValues) referrers(ctx context.Context, ts *tablecache.Cache, version *manifest.Version) (tables []*manifest.Table, _ error) {
 	nums := map[uint64]bool{d.num: true}
 	for _, t := range slices.Concat(version.Levels[:]...) {
 		switch {
@@ -117,8 +118,8 @@ func (d *damagedValues) referrers(ctx context.Context, ts *tableCache, version *
 }
 
 // readGap reads from the disk those values in d.gap to which t refers. It lowers d.after.
-func (d *damagedValues) readGap(ctx context.Context, ts *tableCache, t *manifest.Table) error {
-	it, err := ts.newIterator(t, sstable.IterOptions{})
+func (d *damagedValues) readGap(ctx context.Context, ts *tablecache.Cache, t *manifest.Table) error {
+	it, err := ts.NewIterator(t, sstable.IterOptions{})
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -29,7 +30,7 @@ type DB struct {
 
 	cache           *cache.Cache
 	pool            memory.Member
-	tables          *tableCache
+	tables          *tablecache.Cache
 	cumulativeStats cumulativeStats
 
 	families      familySet
@@ -184,7 +185,7 @@ func (db *DB) Close() error {
 func (db *DB) releaseFiles() {
 	if db.liveReadStates.Load() == 0 && db.groups.Load() == nil {
 		db.released.Do(func() {
-			db.tables.close()
+			db.tables.Close()
 			db.cache.Close()
 			db.pool.Leave()
 			db.unrefDir()
@@ -220,10 +221,10 @@ func (db *DB) unrefDir() {
 // callerFS returns the file system for paths that the caller of a method has passed. A relative
 // path keeps referring to the present working directory until release is called.
 func (db *DB) callerFS() (_ vfs.FS, release func()) {
-	bound, err := vfs.Bind(db.tables.files, ".")
+	bound, err := vfs.Bind(db.tables.Files, ".")
 	if err != nil {
 		// Absolute paths work without a usable working directory, and relative ones will fail.
-		return db.tables.files, func() {}
+		return db.tables.Files, func() {}
 	}
 	return bound, bound.Close
 }

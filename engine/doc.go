@@ -87,9 +87,9 @@
 //   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go
-//   - Memory: memory_*.go, table_cache.go, block_cache.go
+//   - Memory: memory_*.go, block_cache.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill*.go
 //   - Copies: image.go, checkpoint.go, backup*.go, restore.go
-//   - Damage: damaged_*.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go
+//   - Damage: damaged_*.go, check.go, verify*.go, repair*.go, lineage*.go
 //   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go
 package engine

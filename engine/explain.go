@@ -76,11 +76,11 @@ func (f *Family) Explain(key []byte) (*Explanation, error) {
 	}
 	for level := range rs.version.Levels {
 		for _, t := range rs.version.Find(level, key) {
-			r, err := f.db.tables.acquire(t)
+			r, err := f.db.tables.Acquire(t)
 			if err != nil {
 				return nil, err
 			}
-			defer r.release()
+			defer r.Release()
 			filter := "maybe"
 			if may, err := r.MayContain(key); err != nil {
 				return nil, classify(err)
@@ -91,7 +91,7 @@ func (f *Family) Explain(key []byte) (*Explanation, error) {
 			if err != nil {
 				return nil, classify(err)
 			}
-			add(fmt.Sprintf("L%d %s", level, filename.Base(filename.Table, t.Num)), filter, value.Trailer, value.Bytes, ok, r.rangeDels())
+			add(fmt.Sprintf("L%d %s", level, filename.Base(filename.Table, t.Num)), filter, value.Trailer, value.Bytes, ok, r.TruncatedRangeDels())
 			value.Release()
 		}
 	}

@@ -88,7 +88,7 @@ func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int
 func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
 	v := db.set.Current(0)
 	defer v.Unref()
-	dead, _, err := db.tables.findDeadRecords(context.Background(), v, punchableBlobFiles(v))
+	dead, _, err := findDeadRecords(context.Background(), db.tables, v, punchableBlobFiles(v))
 	return dead, err
 }
 

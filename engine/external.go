@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -116,7 +117,7 @@ func (f *Family) openSupported(fsys vfs.FS, filePath, name string) (*sstable.Rea
 	if err != nil {
 		return nil, err
 	}
-	err = checkSupported(r, f.meta.Order)
+	err = tablecache.CheckSupported(r, f.meta.Order)
 	if p := r.Properties(); err == nil && p.NumMergeOperands > 0 {
 		if err = f.checkOperands(p.MergeOperator); err == nil {
 			err = f.adoptOperator()
@@ -280,7 +281,7 @@ func (f *Family) loadExternalMeta(e *externalTable, name string, num uint64) err
 	p, now := r.Properties(), f.db.nowMillis()/1000
 	e.userBytes = int64(p.RawKeySize+p.RawValueSize) - ikey.TrailerLen*int64(p.NumEntries)
 	e.table = &manifest.Table{Num: num, Order: f.meta.Order, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now}
-	e.table.Stats = tableStats(e.table, r)
+	e.table.Stats = tablecache.Stats(e.table, r)
 	e.table.Smallest, e.table.Largest, err = tableBounds(r)
 	return err
 }

@@ -267,7 +267,7 @@ func (db *DB) writeL0Tables(ctx context.Context, task *pacing.Task, edits *famil
 		}
 		edit := edits.of(f.meta.ID)
 		if res.Edit != nil {
-			if err := db.tables.fillStats(res.Edit); err != nil {
+			if err := db.tables.FillStats(res.Edit); err != nil {
 				db.removeOutputs(res.Edit)
 				return nil, err
 			}
@@ -334,7 +334,7 @@ func (db *DB) install(edits familyEdits, change func()) error {
 		}
 		return err
 	}
-	db.tables.preload(edits)
+	db.tables.Preload(edits)
 	db.obsolete.noteReplaced(edits) // the read states still keep the files from being deleted
 	db.mu.Lock()
 	change()
@@ -348,7 +348,7 @@ func (db *DB) install(edits familyEdits, change func()) error {
 // tables that an edit would only have moved.
 func (db *DB) removeOutputs(edits ...*manifest.Edit) {
 	remove := func(kind filename.Type, num uint64) {
-		db.tables.drop(num)
+		db.tables.Drop(num)
 		if err := db.fs.Remove(filename.Path(db.dir, kind, num)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			db.log.Warn("cannot remove the output of a failed flush, compaction or ingest", "file", filename.Base(kind, num), "err", err)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -31,7 +32,7 @@ func (f *Family) rebuildGarbageMap() {
 		version.Unref()
 		return
 	}
-	dead, mismatched, err := db.tables.findDeadRecords(db.ctx, version, nums)
+	dead, mismatched, err := findDeadRecords(db.ctx, db.tables, version, nums)
 	generation := version.Generation()
 	version.Unref()
 	h := &db.puncher
@@ -61,8 +62,8 @@ func (f *Family) rebuildGarbageMap() {
 // findDeadRecords returns the records of the blob files nums that no table in version refers to. It
 // reads every table that may refer to one of those files. mismatched lists the files whose live
 // records differ from the manifest's counts. The caller must hold a reference to version.
-func (ts *tableCache) findDeadRecords(
-	ctx context.Context, version *manifest.Version, nums map[uint64]bool,
+func findDeadRecords(
+	ctx context.Context, ts *tablecache.Cache, version *manifest.Version, nums map[uint64]bool,
 ) (dead map[uint64]*blob.DeadSet, mismatched []uint64, err error) {
 	live := make(map[uint64]*blob.LiveSet, len(nums))
 	for num := range nums {
@@ -73,14 +74,14 @@ func (ts *tableCache) findDeadRecords(
 			if !mayRefer(t, nums) {
 				continue
 			}
-			if err := ts.addReferences(ctx, t, live); err != nil {
+			if err := addReferences(ctx, ts, t, live); err != nil {
 				return nil, nil, fmt.Errorf("scan %s for blob references: %w", filename.Base(filename.Table, t.Num), err)
 			}
 		}
 	}
 	dead = make(map[uint64]*blob.DeadSet, len(nums))
 	for num, l := range live {
-		r, err := ts.blob(version.ID, num)
+		r, err := ts.Blob(version.ID, num)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -107,8 +108,8 @@ func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 }
 
 // addReferences adds the blob references in t to live. It ignores files that are not keys of live.
-func (ts *tableCache) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
-	it, err := ts.newIterator(t, sstable.IterOptions{Compaction: true})
+func addReferences(ctx context.Context, ts *tablecache.Cache, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
+	it, err := ts.NewIterator(t, sstable.IterOptions{Compaction: true})
 	if err != nil {
 		return err
 	}

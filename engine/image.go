@@ -40,7 +40,7 @@ func (db *DB) takeImage() (readStates, image, error) {
 	if err != nil {
 		return nil, image{}, err
 	}
-	repaired, err := db.tables.repairedBlobs()
+	repaired, err := repairedBlobs(db.fs, db.dir)
 	if err != nil {
 		states.unref()
 		return nil, image{}, err

@@ -69,15 +69,15 @@ func (it *Iterator) newTablesIterator(ts []*manifest.Table) iterator.Iterator {
 // openTable returns an iterator over t. It is empty if the table's prefix filter rules out all keys
 // within the bounds.
 func (it *Iterator) openTable(t *manifest.Table) (iterator.Iterator, error) {
-	r, err := it.db.tables.acquire(t)
+	r, err := it.db.tables.Acquire(t)
 	if err != nil {
 		return nil, err
 	}
 	may, err := r.MayContainRange(it.lower, it.upper)
 	if may && err == nil {
-		return r.NewIterator(sstable.IterOptions{Lower: it.lower, Upper: it.upper, OnClose: r.release}), nil
+		return r.NewIterator(sstable.IterOptions{Lower: it.lower, Upper: it.upper, OnClose: r.Release}), nil
 	}
-	r.release()
+	r.Release()
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ type rangeDelCursor struct {
 	tables []*manifest.Table // the run's tables that may have range tombstones; nil for a memtable
 
 	// If loaded is true, set has the run's tombstones within keys. They are those of one memtable
-	// or table, and hidingSeq is its HidingSeq.
+	// or table, and HidingSeq is its HidingSeq.
 	loaded    bool
 	keys      rangedel.Range
 	set       *rangedel.Set
@@ -164,26 +164,26 @@ func (c *rangeDelCursor) load(it *Iterator, key []byte) (shared []*manifest.Tabl
 	if first == end || ts[first].SmallestSeq > it.readSeq {
 		return nil, nil
 	}
-	t, err := it.db.tables.acquire(ts[first])
+	t, err := it.db.tables.Acquire(ts[first])
 	if err != nil {
 		return nil, err
 	}
-	defer t.release()
-	c.use(t.rangeDels(), t.hidingSeq, it.readSeq)
+	defer t.Release()
+	c.use(t.TruncatedRangeDels(), t.HidingSeq, it.readSeq)
 	return nil, nil
 }
 
 // coverSharedKey is like cover, for a key whose versions are in all of the tables ts.
 func (it *Iterator) coverSharedKey(key []byte, ts []*manifest.Table) (newest uint64, covered bool, _ error) {
 	for _, meta := range ts {
-		t, err := it.db.tables.acquire(meta)
+		t, err := it.db.tables.Acquire(meta)
 		if err != nil {
 			return 0, false, err
 		}
-		if seq, ok := t.rangeDels().Cover(key, it.readSeq); ok {
+		if seq, ok := t.TruncatedRangeDels().Cover(key, it.readSeq); ok {
 			newest, covered = max(newest, seq), true
 		}
-		t.release()
+		t.Release()
 	}
 	return newest, covered, nil
 }

@@ -319,7 +319,7 @@ func TestSeekOpensFewTables(t *testing.T) {
 	defer it.Close()
 	for _, level := range it.readState.version.Levels {
 		for _, table := range level {
-			ro.tables.drop(table.Num)
+			ro.tables.Drop(table.Num)
 		}
 	}
 	fs.opens.Store(0)
@@ -352,7 +352,7 @@ func TestRangeDelCursorAtTableBounds(t *testing.T) {
 	tables := slices.Concat(it.readState.version.Levels[:]...)
 	require.Len(t, tables, 2)
 	narrowed := func(t *manifest.Table, smallest, largest ikey.Key) *manifest.Table {
-		db.tables.drop(t.Num)
+		db.tables.Drop(t.Num)
 		return &manifest.Table{Num: t.Num, Size: t.Size, Smallest: smallest, Largest: largest}
 	}
 	m := []byte("m")

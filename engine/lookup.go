@@ -79,20 +79,20 @@ func (l *lookup) inMemtable(m *memTable, readSeq uint64, fn func(storedValue) er
 
 func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue) error) (done bool, err error) {
 	db := l.family.db
-	r, err := db.tables.acquire(t)
+	r, err := db.tables.Acquire(t)
 	if err != nil {
 		return true, db.readError(err)
 	}
 	value, ok, err := r.Get(l.key, readSeq)
-	r.release() // the value and the range tombstones outlive the reader
+	r.Release() // the value and the range tombstones outlive the reader
 	if err != nil {
 		return true, db.readError(err)
 	}
 	defer value.Release()
 	var tombstoneSeq uint64
 	var covered bool
-	if r.rangeDels() != nil {
-		tombstoneSeq, covered = r.rangeDels().Cover(l.key, readSeq)
+	if r.TruncatedRangeDels() != nil {
+		tombstoneSeq, covered = r.TruncatedRangeDels().Cover(l.key, readSeq)
 	}
 	switch {
 	case covered && (!ok || tombstoneSeq > value.Trailer.Seq()):
@@ -100,7 +100,7 @@ func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue)
 	case !ok:
 		return false, nil
 	case value.Trailer.Kind() == ikey.KindMerge:
-		it, err := db.tables.newIterator(t, sstable.IterOptions{})
+		it, err := db.tables.NewIterator(t, sstable.IterOptions{})
 		if err != nil {
 			return true, db.readError(err)
 		}

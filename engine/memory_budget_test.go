@@ -115,23 +115,23 @@ func TestCacheHoldsCompressedData(t *testing.T) {
 			}
 			require.NoError(t, db.Compact(nil, nil))
 			deviceReads := func() int64 {
-				before := db.tables.counters.DeviceReads.Load()
+				before := db.tables.Counters.DeviceReads.Load()
 				for _, i := range order {
 					_, err := db.Get(key(i))
 					require.NoError(t, err)
 				}
 				m := db.Metrics().Cache
 				require.LessOrEqual(t, m.Bytes, m.Capacity)
-				return int64(db.tables.counters.DeviceReads.Load() - before)
+				return int64(db.tables.Counters.DeviceReads.Load() - before)
 			}
 			first := deviceReads()
 			if c.fits && !c.decompresses {
 				require.Less(t, first, int64(16), "only indexes and filters may come from the disk")
 			}
-			bytesBefore := db.tables.counters.DeviceBytes.Load()
+			bytesBefore := db.tables.Counters.DeviceBytes.Load()
 			reads := deviceReads()
 			require.Equal(t, c.fits, reads < blocks/100)
-			bytes := int64(db.tables.counters.DeviceBytes.Load() - bytesBefore)
+			bytes := int64(db.tables.Counters.DeviceBytes.Load() - bytesBefore)
 			if !c.fits {
 				require.Less(t, bytes/reads, int64(12<<10), "a full cache must read single blocks")
 			}

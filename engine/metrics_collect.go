@@ -50,11 +50,11 @@ func (db *DB) Metrics() Metrics {
 		CompressedBytes: c.CompressedBytes, CompressedHits: int64(c.CompressedHits)}
 	m.WriteStats = db.writeStats.snapshot()
 	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
-	m.Reads = db.reads.metrics(&db.tables.counters)
+	m.Reads = db.reads.metrics(&db.tables.Counters)
 	m.Space = db.space(states.versions())
 	m.Pinned = db.pinnedMetrics(states)
 	m.Corruptions = db.damage.list(db.set, states.versions()...)
-	m.OpenFiles = db.tables.files.Len()
+	m.OpenFiles = db.tables.Files.Len()
 	log := walStateOf(db.currentWAL())
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)

@@ -160,7 +160,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		}
 		o.mu.Unlock()
 		for _, f := range files {
-			db.tables.drop(f.num)
+			db.tables.Drop(f.num)
 			err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), pause)
 			removed := err == nil || errors.Is(err, fs.ErrNotExist)
 			if !removed {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
@@ -25,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -83,6 +86,18 @@ func openWritable(dir string, opts *Options, keepWAL bool) (*DB, error) {
 	return db, nil
 }
 
+// sharedFiles holds the file caches of the databases with the default FS and MaxOpenFiles. It is
+// global because the limit on descriptors applies to the whole process.
+var sharedFiles filecache.Group
+
+// sharedFilesLimit leaves most descriptors to the application.
+func sharedFilesLimit() int {
+	if limit := sysinfo.OpenFileLimit(); limit > 0 {
+		return max(1, limit/4)
+	}
+	return math.MaxInt
+}
+
 func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	o, err := opts.withDefaults()
 	if err != nil {
@@ -124,11 +139,11 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
 	db.cache = db.joinPool()
-	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, readOnly: db.readOnly,
-		limit: cmp.Or(o.tuning.readerBytes, db.pool.ReaderLimit()),
-		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: db.superseded}
+	db.tables = &tablecache.Cache{Files: files, FS: db.fs, Dir: db.dir, Blocks: db.cache, ReadOnly: db.readOnly,
+		Limit: cmp.Or(o.tuning.readerBytes, db.pool.ReaderLimit()),
+		Pool:  &db.pool, PinLimit: db.budget.cache / pinDivisor, Superseded: db.superseded}
 	if o.PaceCompactions {
-		db.tables.warmUp.PauseFactor = pacedWarmUpPause
+		db.tables.WarmUp.PauseFactor = pacedWarmUpPause
 	}
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)

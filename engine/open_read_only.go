@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 )
 
 // OpenReadOnly opens the database in dir for reading. It takes no lock, replays the WAL into
@@ -46,7 +47,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		// to a preallocated WAL do not show there, and neither does a short-lived file. Corruption
 		// and a missing file must therefore also be seen twice.
 		err = classify(err)
-		suspect := errors.Is(err, ErrCorruption) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, errSuperseded)
+		suspect := errors.Is(err, ErrCorruption) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, tablecache.ErrSuperseded)
 		confirmed := !suspect || err.Error() == previous
 		unchanged := beforeErr == nil && afterErr == nil && slices.Equal(before, after)
 		if attempt == maxReadOnlyAttempts && !confirmed {
@@ -191,11 +192,11 @@ func (db *DB) manifestChanged() bool {
 	return db.readOnly && db.superseded() != nil
 }
 
-// superseded returns errSuperseded if a writer may have removed files that this DB refers to, and
-// nil if not. If an I/O error prevents the check, it returns that error.
+// superseded returns tablecache.ErrSuperseded if a writer may have removed files that this DB
+// refers to, and nil if not. If an I/O error prevents the check, it returns that error.
 func (db *DB) superseded() error {
 	if db.closed.Load() {
-		return errSuperseded
+		return tablecache.ErrSuperseded
 	}
 	if !db.readOnly {
 		return nil
@@ -205,7 +206,7 @@ func (db *DB) superseded() error {
 		return err
 	}
 	if err != nil || now != db.openedManifest {
-		return errSuperseded
+		return tablecache.ErrSuperseded
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 )
 
 // openTables opens every table and blob file of the current versions, so that a missing, truncated
@@ -71,11 +72,11 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	if uint64(info.Size()) != t.Size {
 		return nil, dberr.WrongFileSize(name, info.Size(), int64(t.Size))
 	}
-	r, err := db.tables.acquire(t)
+	r, err := db.tables.Acquire(t)
 	if err == nil {
-		defer r.release()
+		defer r.Release()
 		p := r.Properties()
-		t.Stats = tableStats(t, r.Reader)
+		t.Stats = tablecache.Stats(t, r.Reader)
 		err = f.checkForeignTable(t, r.Reader)
 		if err == nil && p.NumMergeOperands > 0 {
 			err = f.checkOperands(p.MergeOperator)
@@ -92,7 +93,7 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 // checkBlobAtOpen is like checkTableAtOpen, for a blob file.
 func (f *Family) checkBlobAtOpen(num uint64) (damage, err error) {
 	db := f.db
-	if _, damage = db.tables.blob(f.meta.ID, num); damage != nil && !dberr.IsDamagedFile(damage) {
+	if _, damage = db.tables.Blob(f.meta.ID, num); damage != nil && !dberr.IsDamagedFile(damage) {
 		return nil, missingFile(damage, filename.Base(filename.Blob, num))
 	}
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))

@@ -141,10 +141,10 @@ func TestWarmUpIsPaced(t *testing.T) {
 		defer fs.Add(vfs.Rule{Ops: vfs.OpRead, Forever: true, Delay: time.Millisecond}).Remove()
 		large := 0
 		for i := 1; i < gets; i++ {
-			db.tables.counters.DeviceBytes.Store(0)
+			db.tables.Counters.DeviceBytes.Store(0)
 			_, err := db.Get(key(i * stride))
 			require.NoError(t, err)
-			if db.tables.counters.DeviceBytes.Load() >= 64<<10 {
+			if db.tables.Counters.DeviceBytes.Load() >= 64<<10 {
 				large++
 			}
 		}

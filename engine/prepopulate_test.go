@@ -26,10 +26,10 @@ func TestCompactionOutputReplacesInputsInCache(t *testing.T) {
 		require.NoError(t, db.Flush())
 	}
 	require.NoError(t, db.Compact(nil, nil))
-	before := db.tables.counters.DeviceBytes.Load()
+	before := db.tables.Counters.DeviceBytes.Load()
 	for i := range keys {
 		_, err := db.Get(fmt.Append(nil, i))
 		require.NoError(t, err)
 	}
-	require.Less(t, db.tables.counters.DeviceBytes.Load()-before, uint64(512<<10))
+	require.Less(t, db.tables.Counters.DeviceBytes.Load()-before, uint64(512<<10))
 }

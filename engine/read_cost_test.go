@@ -31,7 +31,7 @@ func addOneKeyTables(t *testing.T, db *DB, n int) {
 		table.Size = uint64(out.Offset())
 		edit.Added = append(edit.Added, manifest.AddedTable{Level: 6, Table: table})
 	}
-	require.NoError(t, db.tables.fillStats(edit))
+	require.NoError(t, db.tables.FillStats(edit))
 	require.NoError(t, db.install(familyEdits{edit}, func() {}))
 }
 
@@ -41,13 +41,13 @@ func TestCachedGetsInManyTables(t *testing.T) {
 	const tables = 10_000
 	check := func(db *DB) {
 		for range 2 {
-			db.tables.counters.DeviceReads.Store(0)
+			db.tables.Counters.DeviceReads.Store(0)
 			for i := range tables {
 				_, err := db.Get(growthKey(i))
 				require.NoError(t, err)
 			}
 		}
-		require.Zero(t, db.tables.counters.DeviceReads.Load())
+		require.Zero(t, db.tables.Counters.DeviceReads.Load())
 		require.Less(t, db.Metrics().Cache.Capacity, memory.CacheBytes(db.opts.MemoryBudget, tables*4000))
 		require.Equal(t, min(tables, db.opts.MaxOpenFiles), db.Metrics().OpenFiles)
 		require.NoError(t, db.Close())
@@ -86,7 +86,7 @@ func TestBackwardScansReadAhead(t *testing.T) {
 				}
 				require.NoError(t, errors.Join(it.Close(), db.Close()))
 				require.Equal(t, n, count)
-				return db.tables.counters.DeviceReads.Load(), db.tables.counters.DeviceBytes.Load()
+				return db.tables.Counters.DeviceReads.Load(), db.tables.Counters.DeviceBytes.Load()
 			}
 			reads, bytes := scan((*Iterator).First, (*Iterator).Next)
 			backReads, backBytes := scan((*Iterator).Last, (*Iterator).Prev)

@@ -131,12 +131,12 @@ func (s *readSpan) writtenInMemtables(rs *readState, after, upTo uint64) []byte 
 }
 
 func (s *readSpan) writtenInTable(t *manifest.Table, after, upTo uint64) ([]byte, error) {
-	r, err := s.family.db.tables.acquire(t)
+	r, err := s.family.db.tables.Acquire(t)
 	if err != nil {
 		return nil, err
 	}
-	defer r.release()
-	if key := s.deletedIn(r.rangeDels(), after, upTo); key != nil {
+	defer r.Release()
+	if key := s.deletedIn(r.TruncatedRangeDels(), after, upTo); key != nil {
 		return key, nil
 	}
 	if !s.point {

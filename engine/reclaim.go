@@ -12,7 +12,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
-	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 )
 
 // Reclaiming space.
@@ -205,7 +204,7 @@ func (f *Family) surveyGarbage(ctx context.Context, budget *int, seed uint64) (d
 	}
 	defer rs.unref()
 	env := &compaction.SurveyEnv{
-		Env: f.compactionEnv(rs.version), RangeDels: db.tables.rangeDels, Budget: *budget, Seed: seed,
+		Env: f.compactionEnv(rs.version), RangeDels: db.tables.RangeDels, Budget: *budget, Seed: seed,
 		VisibleSeq: visibleSeq, FlushedSeq: flushedSeq, RecentSeq: db.reclaimer.ages.recentSeq, HeavyWrites: db.reclaimer.heavy,
 	}
 	inputs := surveyInputs{generation: rs.version.Generation(), flushedSeq: flushedSeq, recentSeq: env.RecentSeq, heavy: env.HeavyWrites}
@@ -255,14 +254,4 @@ func (c Compaction) toleratedGarbage() float64 {
 // expiresBy reports whether a value in a table expires at or before the given Unix milliseconds.
 func expiresBy(versions manifest.Versions, millis uint64) bool {
 	return slices.ContainsFunc(versions.Tables(), func(t *manifest.Table) bool { return t.Stats.Expiring > 0 && t.Stats.MinExpiry <= millis })
-}
-
-// rangeDels returns the range tombstones of t, truncated to its bounds.
-func (ts *tableCache) rangeDels(t *manifest.Table) (*rangedel.Set, error) {
-	r, err := ts.acquire(t)
-	if err != nil {
-		return nil, err
-	}
-	defer r.release()
-	return r.rangeDels(), nil
 }

@@ -211,8 +211,8 @@ func (r *onlineRepairer) writeCopy(c *tableCopy, s *sstable.Salvaged, version *m
 	if uint64(info.Size()) != t.Size {
 		return dberr.WrongFileSize(t.name(), info.Size(), int64(t.Size))
 	}
-	if open, err := r.db.tables.acquire(c.old); err == nil { // it may have loaded the range tombstones before the damage
-		defer open.release()
+	if open, err := r.db.tables.Acquire(c.old); err == nil { // it may have loaded the range tombstones before the damage
+		defer open.Release()
 		s.RangeDels, s.RangeDelsLost = open.RangeDels(), false
 	}
 	env := c.family.compactionEnv(version)
@@ -261,7 +261,7 @@ func (r *onlineRepairer) install(c tableCopy) error {
 	run := func(j compactionJob) error {
 		defer j.version.Unref()
 		defer c.family.reservations.Release(j.plan)
-		if err := db.tables.fillStats(c.edit); err != nil {
+		if err := db.tables.FillStats(c.edit); err != nil {
 			return err
 		}
 		if err := compaction.CompleteReplacement(c.family.compactionEnv(j.version), j.plan, c.edit); err != nil {

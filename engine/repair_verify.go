@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -152,7 +153,7 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 		defer tr.Close()
 		c.points.Size, c.rangeDels, c.properties = uint64(tr.Size()), tr.RangeDels(), tr.Properties()
 		c.points.Order = tr.Order()
-		if err = checkNotDBWithTTL(c.properties); err == nil {
+		if err = tablecache.CheckNotDBWithTTL(c.properties); err == nil {
 			_, err = tr.VerifyEach(r.ctx, note)
 		}
 	}
@@ -163,7 +164,7 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 		err = r.salvageTable(t, func(s *sstable.Salvaged) error {
 			c.rangeDels, c.properties = s.RangeDels, s.Properties
 			c.points.Order, _ = ikey.FindOrder(cmp.Or(c.properties.Comparator, t.Order.Name()), r.db.orders)
-			if err := checkNotDBWithTTL(c.properties); err != nil {
+			if err := tablecache.CheckNotDBWithTTL(c.properties); err != nil {
 				return err
 			}
 			return s.Each(note)
@@ -176,9 +177,9 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 }
 
 // openFile opens a table or a blob file.
-func (r *repairer) openFile(kind filename.Type, num uint64, mode vfs.Mode) (sectorFile, error) {
+func (r *repairer) openFile(kind filename.Type, num uint64, mode vfs.Mode) (tablecache.SectorFile, error) {
 	f, err := r.db.fs.Open(filename.Path(r.db.dir, kind, num), mode)
-	return sectorFile{f, filename.Base(kind, num)}, err
+	return tablecache.SectorFile{File: f, Base: filename.Base(kind, num)}, err
 }
 
 // openTable opens a table outside the table cache, so that no block comes from the block cache.
@@ -206,7 +207,7 @@ func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) er
 			return (ingested || (t.SmallestSeq <= k.Seq() && k.Seq() <= t.LargestSeq)) && t.Contains(k.User)
 		}
 	}
-	s, err := sstable.Salvage(zeroFillFile{f}, inBounds, append([]*ikey.Order{t.Order}, r.db.orders...)...)
+	s, err := sstable.Salvage(tablecache.ZeroFillFile{SectorFile: f}, inBounds, append([]*ikey.Order{t.Order}, r.db.orders...)...)
 	if err != nil {
 		return err
 	}

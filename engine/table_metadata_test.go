@@ -66,7 +66,7 @@ func (g *growthDB) measure() readCost {
 	run := func(next func() int) float64 {
 		for i := range 2 * gets {
 			if i == gets {
-				g.tables.counters.DeviceReads.Store(0)
+				g.tables.Counters.DeviceReads.Store(0)
 			}
 			k := next()
 			if found, err := g.Has(growthKey(k)); err != nil || found != (k%2 == 0) {
@@ -76,7 +76,7 @@ func (g *growthDB) measure() readCost {
 		m := g.cache.Metrics()
 		require.LessOrEqual(g.t, m.Bytes, g.budget.cache)
 		require.LessOrEqual(g.t, m.PinnedBytes, g.budget.cache/pinDivisor)
-		return float64(g.tables.counters.DeviceReads.Load()) / gets
+		return float64(g.tables.Counters.DeviceReads.Load()) / gets
 	}
 	c := readCost{
 		uniform: run(func() int { return 2 * rng.IntN(g.keys) }),
@@ -146,12 +146,12 @@ func TestIngestPartitions(t *testing.T) {
 	defer v.Unref()
 	partitioned := 0
 	for _, meta := range slices.Concat(v.Levels[:]...) {
-		r, err := g.tables.acquire(meta)
+		r, err := g.tables.Acquire(meta)
 		require.NoError(t, err)
 		if p := r.Properties(); p.Partitioned() {
 			partitioned++
 		}
-		r.release()
+		r.Release()
 	}
 	require.Equal(t, 2, partitioned)
 	require.NoError(t, g.Verify(t.Context()))

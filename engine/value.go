@@ -8,6 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/entity"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -116,14 +117,14 @@ func (f *Family) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) e
 	if err != nil {
 		return entryError(key, err)
 	}
-	r, err := db.tables.blob(f.meta.ID, idx.File)
+	r, err := db.tables.Blob(f.meta.ID, idx.File)
 	if err != nil {
 		return db.readError(err)
 	}
 	err = classify(read(r, idx))
 	if errors.Is(err, ErrCorruption) && db.readOnly {
 		switch cause := db.superseded(); {
-		case errors.Is(cause, errSuperseded):
+		case errors.Is(cause, tablecache.ErrSuperseded):
 			return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v",
 				quoteKey(key), db.dir, err)
 		case cause != nil:

@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -244,15 +245,15 @@ func (h *holePuncher) blobsWithUnknownHoles(version *manifest.Version) map[uint6
 // obsolete. If the file is intact and cached returns nil, it removes any record of damage.
 func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num uint64, check func(vfs.File) error, cached func() error) error {
 	name := filename.Base(kind, num)
-	f, err := vfs.File(nil), errSuperseded
+	f, err := vfs.File(nil), tablecache.ErrSuperseded
 	if needsFile(v.db.set, version, kind, num) {
-		f, err = v.db.tables.openDescriptor(v.fs, kind, num)
+		f, err = v.db.tables.OpenDescriptor(v.fs, kind, num)
 	}
-	if !errors.Is(err, errSuperseded) {
+	if !errors.Is(err, tablecache.ErrSuperseded) {
 		if err == nil {
 			err = check(f)
 		}
-		if errors.Is(err, errSuperseded) {
+		if errors.Is(err, tablecache.ErrSuperseded) {
 			return err
 		}
 		v.problem(name, err)
@@ -286,9 +287,9 @@ func (v *verifier) verifyTable(version *manifest.Version, t *manifest.Table) err
 		return err
 	}
 	return v.verifyFile(version, filename.Table, t.Num, check, func() error {
-		r, err := v.db.tables.acquire(t)
+		r, err := v.db.tables.Acquire(t)
 		if err == nil {
-			r.release()
+			r.Release()
 		}
 		return err
 	})
@@ -317,11 +318,11 @@ func (v *verifier) checkReference(version *manifest.Version, name string, key ik
 	if l := v.live[idx.File]; l != nil {
 		l.Add(len(key.User), idx)
 	}
-	r, err := v.db.tables.blob(version.ID, idx.File)
+	r, err := v.db.tables.Blob(version.ID, idx.File)
 	if err == nil {
 		err = r.CheckIndex(key.User, idx)
 	}
-	if err != nil && !errors.Is(err, errSuperseded) {
+	if err != nil && !errors.Is(err, tablecache.ErrSuperseded) {
 		v.problem(filename.Base(filename.Blob, idx.File), err)
 	}
 	return nil
@@ -344,7 +345,7 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 		if l := v.live[num]; l != nil {
 			dead.Union(l.Complement(r.End()))
 		}
-		err = db.tables.verifyRecords(v.ctx, version, num, r, dead)
+		err = verifyRecords(v.ctx, db.tables, version, num, r, dead)
 		if _, damaged := corrupt.As(err); damaged && compaction.ShouldPunchHoles(version.Blobs[num]) && db.readOnly {
 			if cause := db.superseded(); cause != nil { // a writer may have punched holes
 				return fmt.Errorf("%v: %w", err, cause)
@@ -355,7 +356,7 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 		return err
 	}
 	return v.verifyFile(version, filename.Blob, num, check, func() error {
-		_, err := db.tables.blob(version.ID, num)
+		_, err := db.tables.Blob(version.ID, num)
 		return err
 	})
 }

@@ -1,4 +1,7 @@
-package engine
+// Package tablecache keeps the readers of a database's tables and blob files open. A Cache is safe
+// for concurrent use. The caller sets its exported fields before the first call, and never
+// afterwards.
+package tablecache
 
 import (
 	"cmp"
@@ -6,16 +9,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/corrupt"
-	"github.com/cambiumdb/cambium/internal/base/sysinfo"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
@@ -28,55 +30,55 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// tableCache opens tables and blob files on demand. A caller must hold a reference to a version
+// Cache opens tables and blob files on demand. A caller must hold a reference to a version
 // that contains the file. Two resources are bounded separately:
 //
 //   - File descriptors, for tables and blob files together, by Options.MaxOpenFiles. A reader needs
 //     one only while it reads from the disk, so this bound is strict. See package filecache.
 //   - Table readers, by the memory that they charge to the pool. Each also pins an index and a
-//     filter in the block cache if they fit in pinLimit. They are evicted by the CLOCK algorithm,
+//     filter in the block cache if they fit in PinLimit. They are evicted by the CLOCK algorithm,
 //     so that a hit takes no lock. An evicted reader stays alive until its last user releases it. A
 //     blob reader is only a few words, and is never evicted.
-type tableCache struct {
-	files    *filecache.Cache
-	fs       vfs.FS // files, bound to dir
-	dir      string
-	cache    *cache.Cache
-	counters sstable.Counters
-	warmUp   sstable.WarmUpLimiter
-	limit    int64 // of the pool's memory.Readers
-	pinLimit int64
-	readOnly bool
-	// superseded returns an error if a missing file may not be corruption; see DB.superseded.
-	superseded func() error
+type Cache struct {
+	Files    *filecache.Cache
+	FS       vfs.FS // files, bound to dir
+	Dir      string
+	Blocks   *cache.Cache
+	Counters sstable.Counters
+	WarmUp   sstable.WarmUpLimiter
+	Limit    int64 // of the pool's memory.Readers
+	PinLimit int64
+	ReadOnly bool
+	// Superseded returns an error if a missing file may not be corruption; see ErrSuperseded.
+	Superseded func() error
 
-	pool *memory.Member // is charged for each open reader
+	Pool *memory.Member // is charged for each open reader
 
 	tables sync.Map // file number -> *slot[table]
 	blobs  sync.Map // file number -> *slot[blob.Reader]
-	infos  sync.Map // file number -> fs.FileInfo when it was first opened; only if readOnly
+	infos  sync.Map // file number -> fs.FileInfo when it was first opened; only if ReadOnly
 
 	mu    sync.Mutex // guards clock; acquired after slot.mu
 	clock list.List  // the *table of each slot that has one, next eviction candidate first
 }
 
-// table is a reference-counted sstable reader.
-type table struct {
+// Table is a reference-counted sstable reader.
+type Table struct {
 	*sstable.Reader
 	indexRangeDels func() *rangedel.Set // nil if the table has none
-	hidingSeq      uint64               // see compaction.HidingSeq
+	HidingSeq      uint64               // see compaction.HidingSeq
 	tombstoneBytes int64
-	release        func() // drops one reference
+	Release        func() // drops one reference
 
 	refs    atomic.Int32 // never rises again once it reaches 0; the cache holds one
 	used    atomic.Bool  // acquired since the clock last passed it
-	slot    *slot[table]
-	element *list.Element // position in tableCache.clock
+	slot    *slot[Table]
+	element *list.Element // position in Cache.clock
 }
 
-// rangeDels returns the range tombstones, truncated to the table's bounds. The result stays valid
-// after release. The first call builds it, because a compaction has its own index.
-func (t *table) rangeDels() *rangedel.Set {
+// TruncatedRangeDels returns the range tombstones, truncated to the table's bounds. The result
+// stays valid after release. The first call builds it, because a compaction has its own index.
+func (t *Table) TruncatedRangeDels() *rangedel.Set {
 	if t.indexRangeDels == nil {
 		return nil
 	}
@@ -105,29 +107,17 @@ func (s *slot[T]) open(fn func() (*T, error)) (*T, error) {
 		return nil, s.damaged
 	}
 	r, err := fn()
-	if errors.Is(err, ErrCorruption) {
-		if r, err = fn(); errors.Is(err, ErrCorruption) {
+	if errors.Is(err, dberr.ErrCorruption) {
+		if r, err = fn(); errors.Is(err, dberr.ErrCorruption) {
 			s.damaged = err
 		}
 	}
 	return r, err
 }
 
-// sharedFiles holds the file caches of the databases with the default FS and MaxOpenFiles. It is
-// global because the limit on descriptors applies to the whole process.
-var sharedFiles filecache.Group
-
-// sharedFilesLimit leaves most descriptors to the application.
-func sharedFilesLimit() int {
-	if limit := sysinfo.OpenFileLimit(); limit > 0 {
-		return max(1, limit/4)
-	}
-	return math.MaxInt
-}
-
-// acquire returns the reader for t, opening it if needed. The caller must release it.
-func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
-	s := slotOf[table](&ts.tables, t.Num)
+// Acquire returns the reader for t, opening it if needed. The caller must release it.
+func (ts *Cache) Acquire(t *manifest.Table) (*Table, error) {
+	s := slotOf[Table](&ts.tables, t.Num)
 	if r := s.ready.Load(); r != nil && r.tryRef() {
 		return r, nil
 	}
@@ -136,46 +126,46 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	if r := s.ready.Load(); r != nil && r.tryRef() {
 		return r, nil
 	}
-	r, err := s.open(func() (*table, error) {
+	r, err := s.open(func() (*Table, error) {
 		r, err := ts.openTable(t)
-		return r, classify(err)
+		return r, dberr.Classify(err)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open table %s: %w", filename.Base(filename.Table, t.Num), err)
 	}
 	r.slot = s
 	r.refs.Store(2)
-	r.release = func() {
+	r.Release = func() {
 		if r.refs.Add(-1) == 0 {
-			ts.pool.Charge(memory.Readers, -r.HeapBytes())
-			ts.pool.Charge(memory.Tombstones, -r.tombstoneBytes)
+			ts.Pool.Charge(memory.Readers, -r.HeapBytes())
+			ts.Pool.Charge(memory.Tombstones, -r.tombstoneBytes)
 			r.Close()
 		}
 	}
-	ts.pool.Charge(memory.Readers, r.HeapBytes())
-	ts.pool.Charge(memory.Tombstones, r.tombstoneBytes)
+	ts.Pool.Charge(memory.Readers, r.HeapBytes())
+	ts.Pool.Charge(memory.Tombstones, r.tombstoneBytes)
 	for _, evicted := range ts.insert(r) {
-		evicted.release()
+		evicted.Release()
 	}
 	return r, nil
 }
 
-// preload opens the tables that edits add, while the cache has room for their readers. The first
+// Preload opens the tables that edits add, while the cache has room for their readers. The first
 // read of a table would otherwise load its whole index and filter. Errors are left to that read.
-func (ts *tableCache) preload(edits familyEdits) {
+func (ts *Cache) Preload(edits []*manifest.Edit) {
 	for _, edit := range edits {
 		for _, added := range edit.Added {
-			if ts.pool.Excess(memory.Readers, ts.limit/8*7) >= 0 {
+			if ts.Pool.Excess(memory.Readers, ts.Limit/8*7) >= 0 {
 				return
 			}
-			if r, err := ts.acquire(added.Table); err == nil {
-				r.release()
+			if r, err := ts.Acquire(added.Table); err == nil {
+				r.Release()
 			}
 		}
 	}
 }
 
-func (r *table) tryRef() bool {
+func (r *Table) tryRef() bool {
 	for n := r.refs.Load(); n > 0; n = r.refs.Load() {
 		if r.refs.CompareAndSwap(n, n+1) {
 			if !r.used.Load() {
@@ -190,27 +180,27 @@ func (r *table) tryRef() bool {
 // insert publishes r. It evicts other readers if they or their range tombstones take too much
 // memory. The caller must release those. The limits are separate, so that a table with very many
 // tombstones and the ordinary tables do not keep evicting each other.
-func (ts *tableCache) insert(r *table) (evicted []*table) {
+func (ts *Cache) insert(r *Table) (evicted []*Table) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	excessReaders := ts.pool.Excess(memory.Readers, ts.limit)
-	excessTombstones := ts.pool.Excess(memory.Tombstones, ts.pool.ReaderLimit())
+	excessReaders := ts.Pool.Excess(memory.Readers, ts.Limit)
+	excessTombstones := ts.Pool.Excess(memory.Tombstones, ts.Pool.ReaderLimit())
 	evict := func(e *list.Element) {
-		t := ts.clock.Remove(e).(*table)
+		t := ts.clock.Remove(e).(*Table)
 		t.slot.ready.Store(nil)
 		evicted = append(evicted, t)
 		excessReaders -= t.HeapBytes()
 		excessTombstones -= t.tombstoneBytes
 	}
 	for excessReaders > 0 && ts.clock.Len() > 0 {
-		for n := ts.clock.Len(); n > 0 && ts.clock.Front().Value.(*table).used.Swap(false); n-- {
+		for n := ts.clock.Len(); n > 0 && ts.clock.Front().Value.(*Table).used.Swap(false); n-- {
 			ts.clock.MoveToBack(ts.clock.Front())
 		}
 		evict(ts.clock.Front())
 	}
 	for e := ts.clock.Front(); e != nil && excessTombstones > 0 && r.tombstoneBytes > 0; {
 		next := e.Next()
-		if e.Value.(*table).tombstoneBytes > 0 {
+		if e.Value.(*Table).tombstoneBytes > 0 {
 			evict(e)
 		}
 		e = next
@@ -220,52 +210,52 @@ func (ts *tableCache) insert(r *table) (evicted []*table) {
 	return evicted
 }
 
-// newIterator returns an iterator over t that keeps the reader alive until it is closed.
-func (ts *tableCache) newIterator(t *manifest.Table, o sstable.IterOptions) (iterator.Iterator, error) {
-	r, err := ts.acquire(t)
+// NewIterator returns an iterator over t that keeps the reader alive until it is closed.
+func (ts *Cache) NewIterator(t *manifest.Table, o sstable.IterOptions) (iterator.Iterator, error) {
+	r, err := ts.Acquire(t)
 	if err != nil {
 		return nil, err
 	}
-	o.OnClose = r.release
+	o.OnClose = r.Release
 	return r.NewIterator(o), nil
 }
 
-func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
+func (ts *Cache) openTable(t *manifest.Table) (*Table, error) {
 	f, err := ts.openFile(filename.Table, t.Num)
 	if err != nil {
 		return nil, err
 	}
 	r, err := sstable.Open(f, sstable.ReaderOptions{
-		Cache:      ts.cache,
+		Cache:      ts.Blocks,
 		FileNum:    t.Num,
-		PinLimit:   ts.pinLimit,
-		WarmUp:     &ts.warmUp,
+		PinLimit:   ts.PinLimit,
+		WarmUp:     &ts.WarmUp,
 		LargestSeq: t.LargestSeq,
-		Counters:   &ts.counters,
+		Counters:   &ts.Counters,
 		Orders:     []*ikey.Order{t.Order},
 	})
 	if err != nil {
 		return nil, err
 	}
 	p := r.Properties()
-	if err := cmp.Or(checkSupported(r, t.Order), checkTruncatable(r, t)); err != nil {
+	if err := cmp.Or(CheckSupported(r, t.Order), checkTruncatable(r, t)); err != nil {
 		r.Close()
 		return nil, err
 	}
-	out := &table{Reader: r}
+	out := &Table{Reader: r}
 	if p.NumRangeDeletions > 0 {
 		tombstones := r.RangeDels()
 		out.indexRangeDels = sync.OnceValue(func() *rangedel.Set {
 			return rangedel.NewSet(t.Order, tombstones.TruncateToBounds(t.Order, t.Smallest, t.Largest))
 		})
-		out.hidingSeq = compaction.HidingSeq(p)
+		out.HidingSeq = compaction.HidingSeq(p)
 		out.tombstoneBytes = tombstones.SetBytes() * 3 / 2 // allows for the reader's list
 	}
 	return out, nil
 }
 
-// blob returns the reader for blob file num of a column family, opening it if needed.
-func (ts *tableCache) blob(family uint32, num uint64) (*blob.Reader, error) {
+// Blob returns the reader for blob file num of a column family, opening it if needed.
+func (ts *Cache) Blob(family uint32, num uint64) (*blob.Reader, error) {
 	s := slotOf[blob.Reader](&ts.blobs, num)
 	if r := s.ready.Load(); r != nil {
 		return r, nil
@@ -278,10 +268,10 @@ func (ts *tableCache) blob(family uint32, num uint64) (*blob.Reader, error) {
 	r, err := s.open(func() (*blob.Reader, error) {
 		f, err := ts.openFile(filename.Blob, num)
 		if err != nil {
-			return nil, classify(err)
+			return nil, dberr.Classify(err)
 		}
-		r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.cache, FileNum: num, Family: family, Counters: &ts.counters.Counters})
-		return r, classify(err)
+		r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.Blocks, FileNum: num, Family: family, Counters: &ts.Counters.Counters})
+		return r, dberr.Classify(err)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open blob file %s: %w", filename.Base(filename.Blob, num), err)
@@ -290,43 +280,43 @@ func (ts *tableCache) blob(family uint32, num uint64) (*blob.Reader, error) {
 	return r, nil
 }
 
-// errSuperseded means that a file is gone because a writer has changed the database since this DB
+// ErrSuperseded means that a file is gone because a writer has changed the database since this DB
 // was opened read-only or closed.
-var errSuperseded = errors.New("a writer has deleted or changed the file: reopen the database")
+var ErrSuperseded = errors.New("a writer has deleted or changed the file: reopen the database")
 
 // openFile opens a table or a blob file through the file cache.
-func (ts *tableCache) openFile(kind filename.Type, num uint64) (vfs.File, error) {
-	return ts.files.Add(func() (vfs.File, error) { return ts.openDescriptor(ts.fs, kind, num) })
+func (ts *Cache) openFile(kind filename.Type, num uint64) (vfs.File, error) {
+	return ts.Files.Add(func() (vfs.File, error) { return ts.OpenDescriptor(ts.FS, kind, num) })
 }
 
-// openDescriptor opens a table or a blob file in fsys. It returns errSuperseded or a corrupt.Error
+// OpenDescriptor opens a table or a blob file in fsys. It returns ErrSuperseded or a corrupt.Error
 // if the file is gone.
-func (ts *tableCache) openDescriptor(fsys vfs.FS, kind filename.Type, num uint64) (vfs.File, error) {
-	path := filename.Path(ts.dir, kind, num)
+func (ts *Cache) OpenDescriptor(fsys vfs.FS, kind filename.Type, num uint64) (vfs.File, error) {
+	path := filename.Path(ts.Dir, kind, num)
 	f, err := fsys.Open(path, vfs.Direct)
-	if err == nil && ts.readOnly {
+	if err == nil && ts.ReadOnly {
 		if err = ts.checkSameFile(kind, num); err != nil {
 			_ = f.Close() // report the original error instead
 		}
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if err := ts.superseded(); err != nil {
+		if err := ts.Superseded(); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		return nil, corrupt.Errorf(filename.Base(kind, num), -1, "file is missing: %w", err)
 	case err != nil:
 		return nil, err
 	}
-	return sectorFile{f, filename.Base(kind, num)}, nil
+	return SectorFile{File: f, Base: filename.Base(kind, num)}, nil
 }
 
-// checkSameFile returns errSuperseded if a file is not the one that was first opened under its
+// checkSameFile returns ErrSuperseded if a file is not the one that was first opened under its
 // name. A writer never reuses a number, but a read-only DB holds no lock, so the whole database may
 // have been replaced. Hole punching changes the modification time of a blob file.
-func (ts *tableCache) checkSameFile(kind filename.Type, num uint64) error {
-	path := filename.Path(ts.dir, kind, num)
-	now, err := ts.fs.Stat(path)
+func (ts *Cache) checkSameFile(kind filename.Type, num uint64) error {
+	path := filename.Path(ts.Dir, kind, num)
+	now, err := ts.FS.Stat(path)
 	if err != nil {
 		return err
 	}
@@ -335,20 +325,20 @@ func (ts *tableCache) checkSameFile(kind filename.Type, num uint64) error {
 	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || (kind == filename.Blob && vfs.SameFile(was, now))) {
 		return nil
 	}
-	return fmt.Errorf("%s: %w", path, errSuperseded)
+	return fmt.Errorf("%s: %w", path, ErrSuperseded)
 }
 
-// drop closes a file that no version refers to and evicts its blocks from the cache.
-func (ts *tableCache) drop(num uint64) {
+// Drop closes a file that no version refers to and evicts its blocks from the cache.
+func (ts *Cache) Drop(num uint64) {
 	if v, ok := ts.tables.LoadAndDelete(num); ok {
 		ts.mu.Lock()
-		r := v.(*slot[table]).ready.Swap(nil)
+		r := v.(*slot[Table]).ready.Swap(nil)
 		if r != nil {
 			ts.clock.Remove(r.element)
 		}
 		ts.mu.Unlock()
 		if r != nil {
-			r.release()
+			r.Release()
 		}
 	}
 	if v, ok := ts.blobs.LoadAndDelete(num); ok {
@@ -356,32 +346,33 @@ func (ts *tableCache) drop(num uint64) {
 			r.Close()
 		}
 	}
-	ts.cache.EvictFile(num)
+	ts.Blocks.EvictFile(num)
 }
 
-// close closes all files. There must be no readers left.
-func (ts *tableCache) close() {
+// Close closes all files. There must be no readers left.
+func (ts *Cache) Close() {
 	for num := range ts.tables.Range {
-		ts.drop(num.(uint64))
+		ts.Drop(num.(uint64))
 	}
 	for num := range ts.blobs.Range {
-		ts.drop(num.(uint64))
+		ts.Drop(num.(uint64))
 	}
-	ts.files.Leave()
+	ts.Files.Leave()
 }
 
-// checkSupported returns ErrUnsupported if a table's properties show a feature that this engine
+// CheckSupported returns ErrUnsupported if a table's properties show a feature that this engine
 // cannot read correctly, or another order than the given one.
-func checkSupported(r *sstable.Reader, order *ikey.Order) error {
+func CheckSupported(r *sstable.Reader, order *ikey.Order) error {
 	if r.Order().Name() != order.Name() {
-		return errorf(ErrUnsupported, "table uses comparator %q, but the column family uses %q", r.Order().Name(), order.Name())
+		return dberr.Errorf(dberr.ErrUnsupported, "table uses comparator %q, but the column family uses %q", r.Order().Name(), order.Name())
 	}
-	return checkNotDBWithTTL(r.Properties())
+	return CheckNotDBWithTTL(r.Properties())
 }
 
-func checkNotDBWithTTL(p sstable.Properties) error {
+// CheckNotDBWithTTL returns ErrUnsupported for a table of RocksDB's DBWithTTL.
+func CheckNotDBWithTTL(p sstable.Properties) error {
 	if optionsfile.NamesDBWithTTL(p.MergeOperator) {
-		return errorf(ErrUnsupported, "table was written by RocksDB's DBWithTTL, which appends a timestamp to each value")
+		return dberr.Errorf(dberr.ErrUnsupported, "table was written by RocksDB's DBWithTTL, which appends a timestamp to each value")
 	}
 	return nil
 }
@@ -391,14 +382,15 @@ func checkNotDBWithTTL(p sstable.Properties) error {
 func checkTruncatable(r *sstable.Reader, t *manifest.Table) error {
 	crosses := func(d rangedel.Tombstone) bool { return t.Order.Compare(d.End, t.Largest.User) > 0 }
 	if t.Order.End(t.Largest) == nil && slices.ContainsFunc(r.RangeDels(), crosses) {
-		return errorf(ErrUnsupported, "table has a range tombstone beyond its bounds, under comparator %q: compact it with a newer RocksDB", t.Order.Name())
+		return dberr.Errorf(dberr.ErrUnsupported,
+			"table has a range tombstone beyond its bounds, under comparator %q: compact it with a newer RocksDB", t.Order.Name())
 	}
 	return nil
 }
 
-// fillStats loads the statistics of the tables that edit adds, unless they are already known. edit
+// FillStats loads the statistics of the tables that edit adds, unless they are already known. edit
 // may be nil. No other goroutine may be using those tables yet.
-func (ts *tableCache) fillStats(edit *manifest.Edit) error {
+func (ts *Cache) FillStats(edit *manifest.Edit) error {
 	if edit == nil {
 		return nil
 	}
@@ -406,17 +398,18 @@ func (ts *tableCache) fillStats(edit *manifest.Edit) error {
 		if a.Table.Stats.Known {
 			continue
 		}
-		r, err := ts.acquire(a.Table)
+		r, err := ts.Acquire(a.Table)
 		if err != nil {
 			return err
 		}
-		a.Table.Stats = tableStats(a.Table, r.Reader)
-		r.release()
+		a.Table.Stats = Stats(a.Table, r.Reader)
+		r.Release()
 	}
 	return nil
 }
 
-func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
+// Stats returns the statistics of t from the properties in its reader.
+func Stats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
 	p := r.Properties()
 	refs, known := compaction.BlobRefs(p, t.OldestBlob)
 	return manifest.TableStats{
@@ -424,4 +417,14 @@ func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
 		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
 		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Compacted: compaction.IsCompacted(p), Known: true,
 	}
+}
+
+// RangeDels returns the range tombstones of t, truncated to its bounds.
+func (ts *Cache) RangeDels(t *manifest.Table) (*rangedel.Set, error) {
+	r, err := ts.Acquire(t)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Release()
+	return r.TruncatedRangeDels(), nil
 }
