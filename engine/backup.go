@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/backupdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
@@ -64,23 +65,23 @@ func (db *DB) backup(ctx context.Context, dir string) (BackupInfo, error) {
 	defer context.AfterFunc(db.ctx, cancel)()
 	callerFS, release := db.callerFS()
 	defer release()
-	d, err := lockBackupDir(ctx, callerFS, dir, true, db.log)
+	d, err := backupdir.Lock(ctx, callerFS, dir, true, db.log)
 	if err != nil {
 		return BackupInfo{}, err
 	}
-	defer d.close()
-	return (&backupWriter{ctx: ctx, dir: d, stored: map[storedKey]backupFile{}}).write(db)
+	defer d.Close()
+	return (&backupWriter{ctx: ctx, dir: d, stored: map[storedKey]backupdir.File{}}).write(db)
 }
 
-// Backup adds a backup of the database in dbDir to backupDir, as DB.Backup does. opts may be nil.
-// The database may be closed, or open in another process. Backup does not modify it, and includes
-// the writes that are only in its WAL.
+// Backup adds a backup of the database in dbDir to backupdir.Dir, as DB.Backup does. opts may be
+// nil. The database may be closed, or open in another process. Backup does not modify it, and
+// includes the writes that are only in its WAL.
 //
 // If the other process reclaims data before it has been copied, Backup opens the database again
 // and continues with the newer state. After 20 attempts, it returns an error that asks the caller
 // to try again.
 func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (BackupInfo, error) {
-	w := &backupWriter{ctx: ctx, stored: map[storedKey]backupFile{}}
+	w := &backupWriter{ctx: ctx, stored: map[storedKey]backupdir.File{}}
 	previous := "" // the error of the previous attempt
 	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dbDir, opts)
@@ -88,8 +89,8 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 			return BackupInfo{}, err
 		}
 		if w.dir == nil {
-			if w.dir, err = lockBackupDir(ctx, db.opts.FS, backupDir, true, db.log); err == nil {
-				defer w.dir.close()
+			if w.dir, err = backupdir.Lock(ctx, db.opts.FS, backupDir, true, db.log); err == nil {
+				defer w.dir.Close()
 			}
 		}
 		var info BackupInfo
@@ -115,10 +116,10 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 // backupWriter adds one backup to a locked backup directory.
 type backupWriter struct {
 	ctx context.Context
-	dir *backupDir
+	dir *backupdir.Dir
 	// stored holds the verified copies of the database's files, so that another attempt need not
 	// read them again. A copy of a blob file stays valid for later versions, which need less of it.
-	stored map[storedKey]backupFile
+	stored map[storedKey]backupdir.File
 }
 
 type storedKey struct {
@@ -144,27 +145,29 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	defer states.unref()
-	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.now().UTC(), Source: dbdir.Absolute(db.dir), DatabaseID: db.set.DBID()}}
+	c := &backupdir.Catalog{Info: backupdir.Info{Time: db.now().UTC(), Source: dbdir.Absolute(db.dir), DatabaseID: db.set.DBID()}}
 	for _, rs := range states {
 		if err := w.storeVersion(db, rs.version, c); err != nil {
 			return BackupInfo{}, err
 		}
 	}
-	err = image.addMemtables(w.ctx, states, w.dir.fs, w.dir.path(backupTempDir), func(t *manifest.Table) error { return w.storeTempTable(t, c) })
+	err = image.addMemtables(w.ctx, states, w.dir.FS, w.dir.TempDir(), func(t *manifest.Table) error { return w.storeTempTable(t, c) })
 	if err != nil {
 		return BackupInfo{}, err
 	}
-	c.setImage(image)
-	if err := w.dir.addCatalog(c); err != nil {
+	c.SetState(image.state)
+	c.Options = []byte(image.options)
+	c.Repaired = image.repaired
+	if err := w.dir.AddCatalog(c); err != nil {
 		return BackupInfo{}, err
 	}
-	return c.BackupInfo, nil
+	return BackupInfo(c.Info), nil
 }
 
 // storeVersion stores the files of v and adds them to c. It reads through the descriptors of the
 // table cache, which outlast the deletion of a file by a writer in another process.
-func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalog) error {
-	once := func(num uint64, store func() (backupFile, error)) (err error) {
+func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupdir.Catalog) error {
+	once := func(num uint64, store func() (backupdir.File, error)) (err error) {
 		key := storedKey{c.DatabaseID, num}
 		f, ok := w.stored[key]
 		if !ok {
@@ -173,7 +176,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 			}
 			w.stored[key] = f
 		}
-		c.add(f)
+		c.Add(f)
 		return nil
 	}
 	punchable := punchableBlobFiles(v)
@@ -183,10 +186,10 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 		}
 	}
 	for _, t := range slices.Concat(v.Levels[:]...) {
-		err := once(t.Num, func() (backupFile, error) {
+		err := once(t.Num, func() (backupdir.File, error) {
 			r, err := db.tables.Acquire(t)
 			if err != nil {
-				return backupFile{}, err
+				return backupdir.File{}, err
 			}
 			defer r.Release()
 			return w.storeTable(r.File(), t)
@@ -203,10 +206,10 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	// fewer files to copy.
 	var failed error
 	for _, b := range v.Snapshot().BlobsAdded {
-		err := once(b.Num, func() (backupFile, error) {
+		err := once(b.Num, func() (backupdir.File, error) {
 			r, err := db.tables.Blob(v.ID, b.Num)
 			if err != nil {
-				return backupFile{}, err
+				return backupdir.File{}, err
 			}
 			return w.storeBlob(r.File(), db.tables, v, &b, dead[b.Num])
 		})
@@ -221,22 +224,22 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 }
 
 // storeTempTable stores a table from the temporary directory, and adds it to c.
-func (w *backupWriter) storeTempTable(t *manifest.Table, c *backupCatalog) error {
-	name := filename.Path(w.dir.path(backupTempDir), filename.Table, t.Num)
-	defer func() { _ = w.dir.fs.Remove(name) }() // the next backup would remove it too
-	f, err := w.dir.fs.Open(name, vfs.Direct)
+func (w *backupWriter) storeTempTable(t *manifest.Table, c *backupdir.Catalog) error {
+	name := filename.Path(w.dir.TempDir(), filename.Table, t.Num)
+	defer func() { _ = w.dir.FS.Remove(name) }() // the next backup would remove it too
+	f, err := w.dir.FS.Open(name, vfs.Direct)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	stored, err := w.storeTable(f, t)
-	c.add(stored)
+	c.Add(stored)
 	return err
 }
 
-func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, error) {
+func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupdir.File, error) {
 	name := filename.Base(filename.Table, t.Num)
-	return w.dir.store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
+	return w.dir.Store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
 		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq, Orders: []*ikey.Order{t.Order}})
 		if err != nil {
 			return err
@@ -248,9 +251,9 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, 
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
-func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
+func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupdir.File, error) {
 	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
-	return w.dir.store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
+	return w.dir.Store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
 		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: v.ID})
 		if err != nil {
 			return err

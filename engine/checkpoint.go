@@ -61,7 +61,7 @@ func (db *DB) checkpoint(dir string) (err error) {
 	defer lock.Close()
 	defer func() {
 		if err != nil {
-			_ = removeDir(parent, partial) // report the original error instead
+			_ = dbdir.Remove(parent, partial) // report the original error instead
 		}
 	}()
 	if err := db.fillCheckpoint(parent, partial); err != nil {
@@ -120,21 +120,6 @@ func claimPartialCheckpoint(fsys vfs.FS, partial string) (vfs.Lock, error) {
 		}
 	}
 	return lock, nil
-}
-
-// removeDir removes dir and the files in it. It returns an error if a file may remain.
-func removeDir(fsys vfs.FS, dir string) error {
-	names, err := fsys.List(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	for _, n := range names {
-		err = errors.Join(err, fsys.Remove(dir+"/"+n))
-	}
-	if err == nil {
-		_ = fsys.Remove(dir) // an empty directory does no harm
-	}
-	return err
 }
 
 // fillCheckpoint creates a database with the current contents in the empty directory dir of fsys.

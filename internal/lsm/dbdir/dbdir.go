@@ -293,3 +293,18 @@ func Absolute(p string) string {
 func IsUnfinishedRestore(names []string) bool {
 	return slices.Contains(names, filename.RestoreMarker) && !slices.Contains(names, filename.Base(filename.Current, 0))
 }
+
+// Remove removes dir and the files in it. It returns an error if a file may remain.
+func Remove(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, n := range names {
+		err = errors.Join(err, fsys.Remove(dir+"/"+n))
+	}
+	if err == nil {
+		_ = fsys.Remove(dir) // an empty directory does no harm
+	}
+	return err
+}

@@ -1,4 +1,4 @@
-package engine
+package backupdir
 
 import (
 	"bytes"
@@ -15,35 +15,35 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
-// parseStoredName is the inverse of backupFile.storedName. It does not set the size.
-func parseStoredName(stored string) (f backupFile, ok bool) {
+// parseStoredName is the inverse of File.storedName. It does not set the size.
+func parseStoredName(stored string) (f File, ok bool) {
 	i := len(stored) - 2*sha256.Size - 1
 	if i < 0 || stored[i] != '.' {
 		return f, false
 	}
-	f = backupFile{Name: stored[:i], SHA256: stored[i+1:]}
+	f = File{Name: stored[:i], SHA256: stored[i+1:]}
 	_, _, ok = filename.Parse(f.Name)
 	return f, ok
 }
 
-// store makes sure that backup-files has an intact copy of src, which is the database's file name
+// Store makes sure that backup-files has an intact copy of src, which is the database's file name
 // and must have the given size. verify checks the contents of a copy, and closes it.
 //
 // Names do not identify files, because databases reuse each other's file numbers. store therefore
 // compares src with each stored file of that name. If punched is true, src may have holes in the
 // place of dead records, and a copy from before the holes is as good as a new one.
-func (d *backupDir) store(ctx context.Context, src vfs.File, name string, size int64, punched bool, verify func(vfs.File) error) (backupFile, error) {
+func (d *Dir) Store(ctx context.Context, src vfs.File, name string, size int64, punched bool, verify func(vfs.File) error) (File, error) {
 	verifyFile := func(path string) error {
-		f, err := d.fs.Open(path, vfs.Direct)
+		f, err := d.FS.Open(path, vfs.Direct)
 		if err != nil {
 			return err
 		}
 		return verify(f)
 	}
 	if actual, err := src.Size(); err != nil {
-		return backupFile{}, err
+		return File{}, err
 	} else if actual != size {
-		return backupFile{}, dberr.WrongFileSize(name, actual, size)
+		return File{}, dberr.WrongFileSize(name, actual, size)
 	}
 	i, _ := slices.BinarySearch(d.files, name+".")
 	for ; i < len(d.files) && strings.HasPrefix(d.files[i], name+"."); i++ {
@@ -56,21 +56,21 @@ func (d *backupDir) store(ctx context.Context, src vfs.File, name string, size i
 		if err == nil && sparse { // the copy may have holes where this version has live records
 			err = verifyFile(d.path(backupFilesDir, f.storedName()))
 		}
-		if !errors.Is(err, errDiffers) && !errors.Is(classify(err), ErrCorruption) {
+		if !errors.Is(err, errDiffers) && !errors.Is(dberr.Classify(err), dberr.ErrCorruption) {
 			return f, err
 		}
 	}
 	temp := d.path(backupTempDir, name+".copy")
-	sum, err := copySparse(ctx, src, size, d.fs, temp)
+	sum, err := copySparse(ctx, src, size, d.FS, temp)
 	if err == nil {
 		err = verifyFile(temp)
 	}
-	f := backupFile{Name: name, Size: size, SHA256: sum, copied: true}
+	f := File{Name: name, Size: size, SHA256: sum, copied: true}
 	if err == nil { // this also replaces a damaged copy
-		err = d.fs.Rename(temp, d.path(backupFilesDir, f.storedName()))
+		err = d.FS.Rename(temp, d.path(backupFilesDir, f.storedName()))
 	}
 	if err != nil {
-		_ = d.fs.Remove(temp) // the next backup would remove it too
+		_ = d.FS.Remove(temp) // the next backup would remove it too
 	}
 	return f, err
 }
@@ -79,7 +79,7 @@ var errDiffers = errors.New("the files differ")
 
 // compare returns nil if the stored file f is intact and has the contents of src. If punched is
 // true, it ignores the pages that are zero in src. sparse reports whether f has a page of zeros.
-func (d *backupDir) compare(ctx context.Context, f backupFile, src vfs.File, punched bool) (sparse bool, err error) {
+func (d *Dir) compare(ctx context.Context, f File, src vfs.File, punched bool) (sparse bool, err error) {
 	buf := vfs.GetBuffer(copyChunk)
 	defer vfs.PutBuffer(buf)
 	err = d.read(f, func(stored vfs.File) (string, error) {
@@ -103,11 +103,11 @@ func (d *backupDir) compare(ctx context.Context, f backupFile, src vfs.File, pun
 
 // read opens the stored file f and calls fn, which must return the hash of its contents. It returns
 // ErrCorruption if the file is missing or has the wrong size or hash.
-func (d *backupDir) read(f backupFile, fn func(vfs.File) (sum string, err error)) error {
+func (d *Dir) read(f File, fn func(vfs.File) (sum string, err error)) error {
 	damaged := func(problem string) error {
-		return errorf(ErrCorruption, "corruption: %s/%s %s: use another backup", backupFilesDir, f.storedName(), problem)
+		return dberr.Errorf(dberr.ErrCorruption, "corruption: %s/%s %s: use another backup", backupFilesDir, f.storedName(), problem)
 	}
-	stored, err := d.fs.Open(d.path(backupFilesDir, f.storedName()), vfs.Direct)
+	stored, err := d.FS.Open(d.path(backupFilesDir, f.storedName()), vfs.Direct)
 	if errors.Is(err, fs.ErrNotExist) {
 		return damaged("is missing")
 	}
