@@ -172,7 +172,7 @@ func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 	if len(b.runs) == 0 {
 		return db.Sync()
 	}
-	db.disk.measure(0, false)
+	db.disk.Measure(0, false)
 	return b.merge(ctx, nil)
 }
 
@@ -282,7 +282,7 @@ func (b *backfill) merge(ctx context.Context, edits familyEdits) error {
 		defer version.Unref()
 		plan := compaction.Backfill(version, run.entries)
 		// Waiting for space could mean waiting for the claim of the previous family.
-		if fits, _ := db.disk.fits(f.spaceNeeded(version, plan)); !fits {
+		if fits, _ := db.disk.Fits(f.spaceNeeded(version, plan)); !fits {
 			refused = errNoSpaceToRewrite
 			return nil, false
 		}

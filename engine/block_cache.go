@@ -6,6 +6,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -81,5 +82,5 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 // isSmallFamily reports whether a column family takes under half of the database and a quarter of
 // its memory. Such a family is typically an index, of which each block serves many keys.
 func (db *DB) isSmallFamily(version *manifest.Version) bool {
-	return sizesOf(version).stored < min(db.families.sizes.Load().stored/2, db.pool.Share()/4)
+	return diskspace.SizesOf(version).Stored < min(db.families.sizes.Load().Stored/2, db.pool.Share()/4)
 }

@@ -107,7 +107,7 @@ func (db *DB) isSmall(limit int64) bool {
 			limit -= int64(b.GarbageBytes)
 		}
 	}
-	return db.families.sizes.Load().stored < limit
+	return db.families.sizes.Load().Stored < limit
 }
 
 // runDueSteps lets the families take turns until none has a step. It reports whether it ran any.
@@ -118,9 +118,9 @@ func (c *catchUp) runDueSteps(seed uint64) (progress bool) {
 	db.mu.Unlock()
 	for ; len(queue) > 0 && c.left() > 0; queue = queue[1:] {
 		f := queue[0]
-		if db.disk.room() < c.left() { // the step may need the space of earlier inputs
+		if db.disk.Room() < c.left() { // the step may need the space of earlier inputs
 			db.waitForRemovals(context.Background())
-			db.disk.measure(0, false)
+			db.disk.Measure(0, false)
 		}
 		cost, ok := c.runStep(f, func(v *manifest.Version) *compaction.Plan { return c.pickStep(f, v) })
 		c.spent += cost
@@ -139,7 +139,7 @@ func (c *catchUp) pickStep(f *Family, v *manifest.Version) *compaction.Plan {
 	if step == nil {
 		return nil
 	}
-	if _, fits := db.disk.fits(f.spaceNeeded(v, step)); fits {
+	if _, fits := db.disk.Fits(f.spaceNeeded(v, step)); fits {
 		return step
 	}
 	return c.limitPlan(f, v, f.garbage.Load().Pick(v, f.reservations.Avoiding(db.damage.set())))
@@ -149,7 +149,7 @@ func (c *catchUp) pickStep(f *Family, v *manifest.Version) *compaction.Plan {
 // returns nil if plan is nil or the budget allows neither.
 func (c *catchUp) limitPlan(f *Family, v *manifest.Version, plan *compaction.Plan) *compaction.Plan {
 	db := c.db
-	limit := min(c.left(), db.disk.room())
+	limit := min(c.left(), db.disk.Room())
 	switch {
 	case plan == nil || plan.SpaceNeeded(v, db.nowMillis()) <= limit:
 		return plan
@@ -200,7 +200,7 @@ func (f *Family) reserveStep(pick func(*manifest.Version) *compaction.Plan) (*ma
 	if plan == nil {
 		return nil, nil
 	}
-	if _, fits := db.disk.fits(f.spaceNeeded(version, plan)); !fits || !f.reservations.Reserve(plan) {
+	if _, fits := db.disk.Fits(f.spaceNeeded(version, plan)); !fits || !f.reservations.Reserve(plan) {
 		return nil, nil
 	}
 	version.Ref()

@@ -31,8 +31,8 @@ func (db *DB) nextCompaction(pick *pickState) (_ *backgroundJob, due bool) {
 // plan avoids the running compactions. The caller must hold db.mu, and unref the version.
 func (db *DB) pickPlan(pick *pickState, concurrent bool) (*Family, *manifest.Version, *compaction.Plan) {
 	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
-	blocked := db.disk.limited() && errors.Is(pick.lastErr, ErrNoSpace)
-	defer func() { db.disk.compactionBlocked.Store(blocked) }()
+	blocked := db.disk.Limited() && errors.Is(pick.lastErr, ErrNoSpace)
+	defer func() { db.disk.CompactionBlocked.Store(blocked) }()
 	for _, f := range db.families.byUrgency(pick.round) {
 		version, busy := f.version(), f.reservations
 		if !concurrent {
@@ -79,7 +79,7 @@ type compactionJob struct {
 	plan    *compaction.Plan
 	workers int
 	unpaced bool  // ignore the rate limit
-	space   int64 // bytes passed to diskSpace.claim
+	space   int64 // bytes passed to diskspace.Accountant.Claim
 	// installed, if not nil, receives the result once it is in the tree.
 	installed func(*compaction.Result)
 	// install, if not nil, replaces the call of DB.install.
@@ -95,7 +95,7 @@ func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, ru
 	}
 	version.Ref() // runPlan releases it
 	space := f.spaceNeeded(version, plan)
-	f.db.disk.claim(space)
+	f.db.disk.Claim(space)
 	backfill := f.db.backfill
 	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.compactionOptions()), run: func(workers int) error {
 		return run(compactionJob{version: version, plan: plan, workers: workers, space: space, backfill: backfill})
@@ -127,13 +127,13 @@ func (db *DB) backgroundError(err error, first bool) {
 func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	db := f.db
 	plan := j.plan
-	wrote, endClaim := db.disk.useClaim(j.space)
+	wrote, endClaim := db.disk.UseClaim(j.space)
 	defer endClaim() // after the inputs are queued for deletion
 	// The next compaction must not count on the space that the outputs have taken. After an error,
 	// the measurement refills the reserve from the discarded outputs.
 	defer func() {
 		if err != nil || !plan.TrivialMove {
-			db.disk.measure(0, false)
+			db.disk.Measure(0, false)
 		}
 	}()
 	defer j.version.Unref()
@@ -237,7 +237,7 @@ func (db *DB) installCompaction(j compactionJob, edit *manifest.Edit, start time
 // compactionEnv returns the environment for a flush or a compaction that starts from version.
 func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 	db := f.db
-	last, partitionSize := lastLevel(version), db.partitionSize(db.families.sizes.Load().metadata)
+	last, partitionSize := lastLevel(version), db.partitionSize(db.families.sizes.Load().Metadata)
 	env := &compaction.Env{
 		FS:         db.reserve,
 		Dir:        db.dir,
@@ -258,14 +258,14 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 			o.DBID, o.PartitionSize = db.set.DBID(), partitionSize
 			return o
 		},
-		TargetFileBytes:  db.disk.limitFile(db.opts.targetFileBytes()),
+		TargetFileBytes:  db.disk.LimitFile(db.opts.targetFileBytes()),
 		LastFileBytes:    f.lastFileBytes.Load(),
 		MaxFoldBytes:     int(min(LimitValueBytes, max(DefaultMaxValueBytes, db.opts.MemoryBudget/64))),
 		MaxReadahead:     db.pool.BufferBytes(512),
 		WriteBuffer:      db.pool.WriteBuffer(),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
-		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
+		BlobFileBytes:    db.disk.LimitFile(blobFileBytes(version, db.budget.memtable)),
 		Cache:            db.cache,
 		PrepopulateCache: f.cachePrepopulator(version, nil),
 		Snapshots:        db.snapshotSeqs(),
@@ -370,7 +370,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 func (db *DB) waitBackground(ctx context.Context) error {
 	defer context.AfterFunc(ctx, db.scheduler.wake)()
 	defer db.scheduler.requestFlush(true)()
-	defer db.disk.measure(0, true)
+	defer db.disk.Measure(0, true)
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for {
@@ -416,7 +416,7 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		DropTried:       db.damage.triedDrops(damage, version, &db.snaps),
 		AwaitsRepair:    damage != nil && f.awaitsRepair(version),
 		Backfilling:     db.backfill != nil,
-		DiskBlocked:     db.disk.compactionBlocked.Load(),
+		DiskBlocked:     db.disk.CompactionBlocked.Load(),
 		LeaveToManual:   f.leaveToManual(version),
 		DelaysWrites:    f.settings.compaction.runLimits().Backlog(version, 0) > 0,
 		BulkWrites:      pick.mayPostpone && db.hasBulkWrites(),

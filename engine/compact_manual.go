@@ -105,7 +105,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 	f.manualCompactions.Add(1)
 	defer f.manualCompactions.Add(-1)
 	o := f.compactionOptions()
-	o.TargetFileBytes = db.disk.limitFile(o.TargetFileBytes)
+	o.TargetFileBytes = db.disk.LimitFile(o.TargetFileBytes)
 	version := f.version()
 	manual := compaction.NewManual(version, lo, hi, o)
 	version.Unref()
@@ -115,7 +115,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		if drop = damage.PickDrop(v, nil, db.damage.triedDrops(damage, v, &db.snaps)); drop != nil {
 			return drop
 		}
-		return manual.Next(v, db.damage.set(), db.disk.room())
+		return manual.Next(v, db.damage.set(), db.disk.Room())
 	}
 	installed := func(res *compaction.Result) {
 		if drop == nil {
@@ -184,7 +184,7 @@ func (f *Family) runManual(
 		if plan == nil {
 			return nil, false
 		}
-		now, alone := db.disk.fits(f.spaceNeeded(version, plan))
+		now, alone := db.disk.Fits(f.spaceNeeded(version, plan))
 		purge := plan.Reason == compaction.ReasonPurge // has its own budget
 		tooLarge = !alone && !purge
 		if tooLarge {
@@ -209,7 +209,7 @@ func (f *Family) runManual(
 			return nil, errNoSpaceToRewrite
 		}
 		db.waitForRemovals(ctx) // the inputs of the previous compaction may not be deleted yet
-		db.disk.measure(0, false)
+		db.disk.Measure(0, false)
 		measured = true
 	}
 }

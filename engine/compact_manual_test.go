@@ -64,7 +64,7 @@ func testCompactWithLittleSpace(t *testing.T, o Options, size int64) {
 	}
 	require.NoError(t, db.Flush())
 	require.NoError(t, db.WaitIdle(t.Context()))
-	db.freeWAL(1)
+	db.spaceKeeper.FreeWAL(1)
 	free, err := mem.Free("db")
 	require.NoError(t, err)
 	mem.SetCapacity(capacity - free + size/4)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
@@ -42,12 +43,12 @@ func TestFailedCompactionRemovesOutputs(t *testing.T) {
 	before := dataFiles(t, mem)
 
 	version := db.set.Current(0)
-	plan := compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, unlimited)
+	plan := compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, diskspace.Unlimited)
 	require.ErrorContains(t, db.defaultFamily.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), "no reservation")
 	require.Equal(t, before, dataFiles(t, mem))
 
 	version = db.set.Current(0)
-	plan = compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, unlimited)
+	plan = compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, diskspace.Unlimited)
 	require.True(t, db.defaultFamily.reservations.Reserve(plan))
 	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrInjected})
 	require.ErrorIs(t, db.defaultFamily.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), vfs.ErrInjected)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
@@ -41,7 +42,6 @@ type DB struct {
 	optionsFiles  optionsFiles
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
-	freeWALMu sync.Mutex // serializes freeWAL
 
 	groups        atomic.Pointer[memtableGroups] // nil unless the database is open
 	visibleSeq    atomic.Uint64                  // sequence number that new reads use
@@ -67,15 +67,16 @@ type DB struct {
 	completed   CompactionMetrics // counts the flushes and compactions that have ended
 	changed     *sync.Cond        // on mu; signaled when a field in this block changes
 
-	scheduler  scheduler // shares mu and changed
-	stall      stallTracker
-	limiter    *pacing.RateLimiter
-	throughput *pacing.Throughput
-	walErrors  walErrorHandler
-	disk       diskSpace
-	reads      readCounters
-	damage     damagedFiles
-	panicked   callbackFailure
+	scheduler   scheduler // shares mu and changed
+	stall       stallTracker
+	limiter     *pacing.RateLimiter
+	throughput  *pacing.Throughput
+	walErrors   walErrorHandler
+	disk        diskspace.Accountant
+	spaceKeeper spaceKeeper
+	reads       readCounters
+	damage      damagedFiles
+	panicked    callbackFailure
 
 	openIterators  atomic.Int64
 	liveReadStates atomic.Int64
@@ -96,8 +97,8 @@ type DB struct {
 // storage gives the components of a DB access to its files. It is constant after Open.
 type storage struct {
 	dir        string
-	fs         *vfs.Dir   // Options.FS, bound to dir; for a caller's paths, use callerFS
-	reserve    *reserveFS // fs, for the files whose writes may use the reserved disk space
+	fs         *vfs.Dir             // Options.FS, bound to dir; for a caller's paths, use callerFS
+	reserve    *diskspace.ReserveFS // fs, for the files whose writes may use the reserved disk space
 	set        *manifest.Set
 	writeStats *writeCounters
 	log        *slog.Logger
@@ -154,8 +155,8 @@ func (db *DB) Close() error {
 		if err == nil {
 			db.catchUp.duringClose()
 		}
-		if available, needs := db.disk.measure(0, true); available != unlimited {
-			reserve = min(needs.put(), needs.maxReserve)
+		if available, needs := db.disk.Measure(0, true); available != diskspace.Unlimited {
+			reserve = min(needs.Put(), needs.MaxReserve)
 		}
 	}
 	db.releaseMemtables()
@@ -169,7 +170,7 @@ func (db *DB) Close() error {
 		db.puncher.saveGarbageMap(versions)
 		db.cumulativeStats.save(true)
 		if reserve > 0 {
-			db.reserve.resize(reserve, reserve)
+			db.reserve.Resize(reserve, reserve)
 		}
 	}
 	versions.Unref()

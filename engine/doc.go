@@ -84,7 +84,7 @@
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
 //   - Scheduling of background work: scheduler.go, maintenance.go, load.go
 //   - Background work: flush*.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
-//   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
+//   - The full disk: full_disk.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go
 //   - Memory: memory_*.go, block_cache.go

@@ -152,7 +152,7 @@ func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }
 
 // Admit reserves disk space for b as Apply does, and leaves the write in flight.
 func (db *DB) Admit(b *Batch) error {
-	_, err := db.disk.admit(db.ctx, b.rep, int64(b.count), db.opts.Sync.policy())
+	_, err := db.disk.Admit(db.ctx, b.rep, int64(b.count), db.opts.Sync.policy())
 	return err
 }
 
@@ -160,7 +160,7 @@ func (db *DB) Admit(b *Batch) error {
 func (db *DB) CompactIsWaiting() bool { return db.defaultFamily.manualCompactions.Load() > 1 }
 
 // LiveFileBytes returns the size of the tables and of the values in blob files that they refer to.
-func (db *DB) LiveFileBytes() int64 { return db.families.sizes.Load().stored }
+func (db *DB) LiveFileBytes() int64 { return db.families.sizes.Load().Stored }
 
 // NoSurveys is for tests that count the accesses to tables, or depend on the shape of the tree.
 func (o *Options) NoSurveys() *Options {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
@@ -59,7 +60,7 @@ type Family struct {
 	// immutable holds the family's members of DB.immutable, newest first. DB.mu guards it.
 	immutable []*memTable
 	// sizes describes the version of readState. DB.mu guards it.
-	sizes treeSizes
+	sizes diskspace.TreeSizes
 }
 
 // wholeShare is the flushShare of a family that receives all writes.
@@ -115,8 +116,8 @@ func (db *DB) checkFamily(f *Family) error {
 // unless Open is still running.
 type familySet struct {
 	list   atomic.Pointer[[]*Family]
-	byName sync.Map                  // from string to *Family
-	sizes  atomic.Pointer[treeSizes] // of all families; never nil
+	byName sync.Map                            // from string to *Family
+	sizes  atomic.Pointer[diskspace.TreeSizes] // of all families; never nil
 }
 
 // all returns the families in ascending order of ID. The caller must not modify the slice.
@@ -392,4 +393,17 @@ func (db *DB) createMissingFamilies() error {
 		return fmt.Errorf("create the column families of option Families: %w", err)
 	}
 	return nil
+}
+
+// sumSizes updates s.sizes from the sizes of the families. The caller must hold DB.mu.
+func (s *familySet) sumSizes() {
+	sum := new(diskspace.TreeSizes)
+	for _, f := range s.all() {
+		sum.Stored += f.sizes.Stored
+		sum.Metadata += f.sizes.Metadata
+		sum.Manifest += f.sizes.Manifest
+		sum.LargestTable = max(sum.LargestTable, f.sizes.LargestTable)
+		sum.LargestBlob = max(sum.LargestBlob, f.sizes.LargestBlob)
+	}
+	s.sizes.Store(sum)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 )
 
 // A flush that does not fit.
@@ -24,11 +25,11 @@ var errFlushTooLarge = errorf(ErrNoSpace, "the memtables do not fit on the disk;
 
 // checkFlushFits returns errFlushTooLarge if a flush of groups would exhaust the reserve.
 func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
-	need := withMargin(groups.bytes())
-	if free := db.reserve.free(); free == unlimited || (free >= need && !db.flushLacksSpace()) {
+	need := diskspace.WithMargin(groups.bytes())
+	if free := db.reserve.FreeBytes(); free == diskspace.Unlimited || (free >= need && !db.flushLacksSpace()) {
 		return nil
 	}
-	held, available := db.reserve.resize(need, unlimited) // only an allocation reveals a quota
+	held, available := db.reserve.Resize(need, diskspace.Unlimited) // only an allocation reveals a quota
 	if held == 0 || available >= need {
 		return nil
 	}

@@ -2,36 +2,47 @@ package engine
 
 import (
 	"context"
+	"sync"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
-// spaceUsage implements spaceUser.
-func (db *DB) spaceUsage() (_ spaceUsage, open bool) {
+// spaceKeeper is the database's side of diskspace.Accountant. It reports how much space the
+// database uses, and frees some when the disk is full.
+type spaceKeeper struct {
+	db        *DB
+	freeWALMu sync.Mutex // serializes FreeWAL
+}
+
+// Usage implements diskspace.User.
+func (k *spaceKeeper) Usage() (_ diskspace.Usage, open bool) {
+	db := k.db
 	groups := db.loadMemtableGroups() // before the files, so that a flush that ends meanwhile is not missed
 	if groups == nil {
-		return spaceUsage{}, false
+		return diskspace.Usage{}, false
 	}
-	u := spaceUsage{files: *db.families.sizes.Load(), families: len(db.families.all()), memtables: groups.bytes()}
+	u := diskspace.Usage{Files: *db.families.sizes.Load(), Families: len(db.families.all()), Memtables: groups.bytes()}
 	for _, f := range db.families.all() {
 		if g := f.garbage.Load(); g != nil {
-			u.garbage += g.Bytes
+			u.Garbage += g.Bytes
 		}
 	}
 	if log := db.currentWAL(); log != nil {
-		u.walBacklog = log.Metrics().Backlog
+		u.WalBacklog = log.Metrics().Backlog
 	}
 	return u, true
 }
 
-// removingFiles implements spaceUser.
-func (db *DB) removingFiles() bool { return db.obsolete.busy() }
+// RemovingFiles implements diskspace.User.
+func (k *spaceKeeper) RemovingFiles() bool { return k.db.obsolete.busy() }
 
-// readerUsage implements spaceUser.
-func (db *DB) readerUsage() *readerUsage {
+// ReaderUsage implements diskspace.User.
+func (k *spaceKeeper) ReaderUsage() *diskspace.ReaderUsage {
+	db := k.db
 	if db.snaps.count() == 0 && db.openIterators.Load() == 0 {
 		return nil
 	}
@@ -46,13 +57,14 @@ func (db *DB) readerUsage() *readerUsage {
 		deletes += float64(t.Stats.Deletes)
 	}
 	pinned, _, _ := db.heldByOldStates(states)
-	return &readerUsage{pinned: pinned, liveShare: max(0, 1-deletes/max(1, puts))}
+	return &diskspace.ReaderUsage{Pinned: pinned, LiveShare: max(0, 1-deletes/max(1, puts))}
 }
 
-// freeWAL implements spaceUser.
-func (db *DB) freeWAL(minBytes int64) {
-	db.freeWALMu.Lock()
-	defer db.freeWALMu.Unlock()
+// FreeWAL implements diskspace.User.
+func (k *spaceKeeper) FreeWAL(minBytes int64) {
+	db := k.db
+	k.freeWALMu.Lock()
+	defer k.freeWALMu.Unlock()
 	groups := db.loadMemtableGroups()
 	if groups == nil {
 		return
@@ -77,23 +89,24 @@ func (db *DB) waitForRemovals(ctx context.Context) {
 	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() || db.obsolete.batches.Load() >= last })
 }
 
-// checkSpace is the periodic check of the disk. If shrink is true, it releases the part of the
+// check is the periodic check of the disk. If shrink is true, it releases the part of the
 // reserve that the database does not need.
-func (db *DB) checkSpace(shrink bool) {
-	db.disk.measure(0, shrink)
-	if db.disk.compactionBlocked.Load() {
+func (k *spaceKeeper) check(shrink bool) {
+	db := k.db
+	db.disk.Measure(0, shrink)
+	if db.disk.CompactionBlocked.Load() {
 		db.scheduler.schedule()
 	}
-	if db.disk.nearlyFull.Load() {
-		db.startPurge(nearlyFullPurgeRatio, false)
-	} else if db.disk.compactionBlocked.Load() {
-		db.startPurge(blockedPurgeRatio, false)
+	if db.disk.NearlyFull.Load() {
+		k.StartPurge(diskspace.NearlyFullPurgeRatio, false)
+	} else if db.disk.CompactionBlocked.Load() {
+		k.StartPurge(blockedPurgeRatio, false)
 	}
 }
 
 // spaceNeeded returns the disk space that plan needs for its outputs.
 func (f *Family) spaceNeeded(v *manifest.Version, plan *compaction.Plan) int64 {
-	return withMargin(plan.SpaceNeeded(v, f.db.nowMillis()))
+	return diskspace.WithMargin(plan.SpaceNeeded(v, f.db.nowMillis()))
 }
 
 // maxOversizedPlans is the number of plans that pickFitting skips before it gives up.
@@ -104,10 +117,10 @@ const maxOversizedPlans = 8
 func (f *Family) pickFitting(pick *pickState, v *manifest.Version, busy *compaction.Reservations) (_ *compaction.Plan, blocked bool) {
 	for range maxOversizedPlans {
 		plan := f.pickCompaction(pick, v, busy)
-		if plan == nil || !f.db.disk.limited() {
+		if plan == nil || !f.db.disk.Limited() {
 			return plan, blocked
 		}
-		now, alone := f.db.disk.fits(f.spaceNeeded(v, plan))
+		now, alone := f.db.disk.Fits(f.spaceNeeded(v, plan))
 		if now {
 			return plan, blocked
 		}
@@ -132,8 +145,8 @@ func (f *Family) pickFitting(pick *pickState, v *manifest.Version, busy *compact
 func (f *Family) pickL0Slice(v *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	db := f.db
 	defer db.panicked.recoverAfter()
-	if plan := compaction.PickL0Slice(v, busy.Avoiding(db.damage.set()), db.disk.room(), f.compactionOptions()); plan != nil {
-		if now, _ := db.disk.fits(f.spaceNeeded(v, plan)); now {
+	if plan := compaction.PickL0Slice(v, busy.Avoiding(db.damage.set()), db.disk.Room(), f.compactionOptions()); plan != nil {
+		if now, _ := db.disk.Fits(f.spaceNeeded(v, plan)); now {
 			return plan
 		}
 	}

@@ -84,7 +84,7 @@ func (f *Family) importTables(paths []string) ([]*externalTable, error) {
 	defer release()
 	tables := make([]*externalTable, len(paths))
 	var metadata atomic.Int64
-	metadata.Store(db.families.sizes.Load().metadata)
+	metadata.Store(db.families.sizes.Load().Metadata)
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {

@@ -38,7 +38,7 @@ func (db *DB) maintenanceLoop() {
 			idle++
 		}
 		db.shrinkWAL(&history)
-		db.checkSpace(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
+		db.spaceKeeper.check(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
 		db.sampleLoad() // for compactionThreads and hasBulkWrites
 		if idle == trimTicks {
 			db.trimWAL()

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/entity"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 )
@@ -25,7 +26,7 @@ type memtableSamples struct {
 }
 
 func (s *memtableSamples) observe(op batch.Op, seq uint64) {
-	s.untilNext -= int64(len(op.Key)+len(op.Value)) + entryBytes
+	s.untilNext -= int64(len(op.Key)+len(op.Value)) + diskspace.EntryBytes
 	for s.untilNext < 0 {
 		// A fixed distance could coincide with the period of the workload.
 		s.untilNext += int64(s.random.Uint64() % (2 * memtableSampleBytes))

@@ -115,7 +115,7 @@ func (o *obsoleteFiles) pause(db *DB, took time.Duration) {
 	factor := time.Duration(normalPauseFactor)
 	backlog := o.inProgress + len(o.queue)
 	// A file has about the size of a memtable. Those of one flush are no sign of falling behind.
-	if backlog > db.budget.memtablesPerFlush && int64(backlog)*db.budget.memtable > db.families.sizes.Load().stored/4 {
+	if backlog > db.budget.memtablesPerFlush && int64(backlog)*db.budget.memtable > db.families.sizes.Load().Stored/4 {
 		factor = 0 // the waiting files are a large part of the disk use
 	} else if !busy || o.drained || backlog > maxObsoleteBacklog {
 		factor = urgentPauseFactor
@@ -182,7 +182,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			o.punchDue = true
 			o.mu.Unlock()
 		}
-		if db.disk.noteFreed() {
+		if db.disk.NoteFreed() {
 			db.scheduler.schedule()
 		}
 		o.batches.Add(1)

@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filecache"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
@@ -117,8 +118,11 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		return nil, err
 	}
 	db := &DB{
-		storage: storage{dir: dir, fs: bound, reserve: &reserveFS{FS: bound, dir: dir}, writeStats: newWriteCounters(), log: o.Logger, readOnly: readOnly},
-		opts:    o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
+		storage: storage{
+			dir: dir, fs: bound, reserve: &diskspace.ReserveFS{FS: bound, Dir: dir},
+			writeStats: newWriteCounters(), log: o.Logger, readOnly: readOnly,
+		},
+		opts: o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
 		backfillTurn: semaphore.NewWeighted(1),
 		throughput:   pacing.NewThroughput(), limiter: pacing.NewRateLimiter(time.Now()), reclaimer: newReclaimer(),
 	}
@@ -127,9 +131,10 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
 	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
 	db.catchUp.db = db
+	db.spaceKeeper.db = db
 	db.setOrders()
 	db.families.list.Store(new([]*Family))
-	db.families.sizes.Store(new(treeSizes))
+	db.families.sizes.Store(new(diskspace.TreeSizes))
 	db.dirRefs.Store(2)
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
@@ -137,7 +142,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	if !readOnly {
 		db.scheduler.source = db
 	}
-	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
+	db.disk = diskspace.Accountant{Reserve: db.reserve, User: &db.spaceKeeper, MaxStall: o.MaxStall}
 	db.cache = db.joinPool()
 	db.tables = &tablecache.Cache{Files: files, FS: db.fs, Dir: db.dir, Blocks: db.cache, ReadOnly: db.readOnly,
 		Limit: cmp.Or(o.tuning.readerBytes, db.pool.ReaderLimit()),
@@ -229,7 +234,7 @@ func (db *DB) open(keepWAL bool) error {
 	db.puncher.loadGarbageMap()
 	db.catchUp.notePreviousRun(closed.Manifest != 0)
 	var flushed familyEdits
-	nearlyFull := db.reserve.free() < db.opts.MemoryBudget
+	nearlyFull := db.reserve.FreeBytes() < db.opts.MemoryBudget
 	beginWrites := sync.OnceFunc(func() {
 		if nearlyFull {
 			db.removeOrphansEarly(dir)
@@ -275,8 +280,8 @@ func (db *DB) open(keepWAL bool) error {
 // start finishes Open. It starts a new WAL, or continues kept if that is not nil. It then removes
 // orphaned files and starts the background work.
 func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
-	if db.reserve.free() < lowSpaceBytes { // a preallocated WAL could take the space of the manifest
-		db.reserve.lowSpace.Store(true)
+	if db.reserve.FreeBytes() < diskspace.LowSpaceBytes { // a preallocated WAL could take the space of the manifest
+		db.reserve.LowSpace.Store(true)
 	}
 	db.writeLockNote()
 	db.cumulativeStats.start()
@@ -299,7 +304,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 		return err
 	}
 	db.reserveCloseRecord()
-	db.disk.measure(0, true)
+	db.disk.Measure(0, true)
 	db.removeOrphans(names)
 	db.pool.ResizeBlockCache(false)
 	db.scheduler.workers.Go(db.maintenanceLoop)
@@ -364,7 +369,7 @@ func (db *DB) walOptions() wal.Options {
 		MaxBacklog:   db.pool.WalBacklog,
 		BacklogPath:  filename.Path(db.dir, filename.Backlog, 0),
 		BacklogFS:    db.fs, // without the reserve, whose files may be sparse
-		LowSpace:     db.reserve.lowSpace.Load,
+		LowSpace:     db.reserve.LowSpace.Load,
 		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Padding,
 		MinPadding:   batch.MinPadding,

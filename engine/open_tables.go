@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
@@ -54,7 +55,7 @@ func (db *DB) openTables() error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for _, v := range versions { // the replay of the WAL flushes before there are read states
-		db.families.byID(v.ID).sizes = sizesOf(v)
+		db.families.byID(v.ID).sizes = diskspace.SizesOf(v)
 	}
 	db.families.sumSizes()
 	return nil

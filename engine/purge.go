@@ -8,27 +8,29 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
 const (
 	// A background purge rewrites a table if more than this share of it is garbage. The share is
-	// lower once puts no longer fit, and zero for a waiting delete and for Compact.
-	blockedPurgeRatio    = 1.0 / 8
-	nearlyFullPurgeRatio = 1.0 / 64
+	// diskspace.NearlyFullPurgeRatio once puts no longer fit, and zero for a waiting delete and for
+	// Compact.
+	blockedPurgeRatio = 1.0 / 8
 	// minBlobGarbage is the garbage per live byte that a purge leaves in a blob file.
 	minBlobGarbage = 1.0 / 16
 )
 
-// startPurge starts a background purge if it may free space, and reports whether one is running.
-func (db *DB) startPurge(minRatio float64, waiting bool) bool {
+// StartPurge starts a background purge if it may free space, and reports whether one is running.
+func (k *spaceKeeper) StartPurge(minRatio float64, waiting bool) bool {
+	db := k.db
 	seqs := db.snapshotSeqs()
 	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
 	versions := db.set.All()
 	defer versions.Unref()
 	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: expiresBy(versions, db.nowMillis()), waiting: waiting}
 	return db.scheduler.startPurge(r, func(isRetry bool) error {
-		db.freeWAL(1)
+		k.FreeWAL(1)
 		err := db.purgeFamilies(db.ctx, minRatio)
 		if err != nil && !isRetry && db.ctx.Err() == nil {
 			db.log.Warn("cannot reclaim all the space of deleted data", "err", err)
@@ -62,15 +64,15 @@ func (db *DB) flushOrPurge(ctx context.Context) error {
 // purge has reclaimed the space.
 func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 	db := f.db
-	db.disk.measure(0, false)
-	defer db.disk.measure(0, true)
-	if !db.disk.nearlyFull.Load() {
-		if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || !db.disk.limited() {
+	db.disk.Measure(0, false)
+	defer db.disk.Measure(0, true)
+	if !db.disk.NearlyFull.Load() {
+		if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || !db.disk.Limited() {
 			return err
 		}
 	}
 	db.scheduler.waitForFlusher(ctx)
-	db.freeWAL(1)
+	db.spaceKeeper.FreeWAL(1)
 	// A purge skips a table that other work replaces meanwhile, and the replacement may still have
 	// the garbage if that work began earlier.
 	db.scheduler.waitUntil(ctx, func() bool { return !db.scheduler.purges.running })
@@ -148,9 +150,9 @@ func (f *Family) purgeTable(ctx context.Context, level int, t *manifest.Table, m
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)
 	}
-	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 {
+	if need := diskspace.WithMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 {
 		f.db.waitForRemovals(ctx)
-		if need > f.db.disk.purgeBudget() {
+		if need > f.db.disk.PurgeBudget() {
 			return false, errNoSpaceToRewrite
 		}
 	}
@@ -175,7 +177,7 @@ func (f *Family) runPurge(ctx context.Context, level int, t *manifest.Table, rel
 // available space. It reports whether it freed any.
 func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
 	f.db.waitForRemovals(ctx)
-	budget := f.db.disk.purgeBudget()
+	budget := f.db.disk.PurgeBudget()
 	v := f.version()
 	levels, blobs := v.Levels, v.Blobs
 	v.Unref()
@@ -198,7 +200,7 @@ func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
 	}
 	for _, b := range candidates {
 		need += live(b)
-		if withMargin(need) <= budget {
+		if diskspace.WithMargin(need) <= budget {
 			relocate[b.Num] = true
 		}
 	}

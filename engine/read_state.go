@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 )
@@ -223,7 +224,7 @@ func (db *DB) installReadStates(reload bool) {
 		switch old := f.readState.Load(); {
 		case old == nil || (reload && old.version.Replaced()):
 			newest := f.version()
-			f.sizes = sizesOf(newest)
+			f.sizes = diskspace.SizesOf(newest)
 			f.lastFileBytes.Store(compaction.LastFileBytes(newest, db.opts.MemoryBudget/writerMetadataDivisor))
 			f.replaceReadState(f.newReadState(newest))
 			newest.Unref()

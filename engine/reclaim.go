@@ -129,7 +129,7 @@ func (db *DB) reclaimLoop() {
 // surveyAfterFlush starts a survey if a flush of the given size may have overwritten much of the
 // database. A fast writer can do that several times between two ticks.
 func (db *DB) surveyAfterFlush(bytes int64) {
-	if bytes >= max(heavyBytes, db.families.sizes.Load().stored/8) {
+	if bytes >= max(heavyBytes, db.families.sizes.Load().Stored/8) {
 		select {
 		case db.reclaimer.wake <- struct{}{}:
 		default:

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/dbdir"
+	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/sidecar"
 	"github.com/cambiumdb/cambium/wal"
@@ -43,8 +44,8 @@ func (k *keptWAL) has(name string) bool {
 // openWithoutFlush finishes an Open whose flush has failed with flushErr. It returns that error if
 // the WAL is RocksDB's, or if all writes are in the backlog file, whose copy would not fit either.
 func (db *DB) openWithoutFlush(dir *dbdir.Listing, closed sidecar.CloseRecord, flushErr error) error {
-	db.reserve.resize(baseReserveBytes, unlimited) // takes back the space of the discarded tables
-	db.reserve.lowSpace.Store(true)
+	db.reserve.Resize(diskspace.BaseReserveBytes, diskspace.Unlimited) // takes back the space of the discarded tables
+	db.reserve.LowSpace.Store(true)
 	db.droppedTails = nil // the replay finds them again
 	r, err := db.replayIntoMemory(dir.Names, closed)
 	if err != nil {

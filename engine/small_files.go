@@ -8,7 +8,7 @@ import (
 // smallFileBytes returns the size below which tables and blob files are merged. It is far below the
 // size of a flush, so that a sequential load is not rewritten.
 func (db *DB) smallFileBytes() int64 {
-	target := db.disk.limitFile(db.opts.targetFileBytes()) // a merge must not produce small files again
+	target := db.disk.LimitFile(db.opts.targetFileBytes()) // a merge must not produce small files again
 	return max(target/64, min(target/16, 64<<10, db.budget.memtable/4))
 }
 

@@ -180,7 +180,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	}
 	db.reserveMemtables(groups)
 	p := db.writeController(groups)
-	if db.disk.compactionBlocked.Load() { // the backlog would stall the deletes that free space
+	if db.disk.CompactionBlocked.Load() { // the backlog would stall the deletes that free space
 		p.DebtBacklog = 0
 		if s := db.scheduler.state(); s.compacting == 0 || s.compactErr != nil {
 			p.RunBacklog = 0

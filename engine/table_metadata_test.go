@@ -49,7 +49,7 @@ func (g *growthDB) write(first, step, n int) {
 // overwrites that every lookup has to check first.
 func (g *growthDB) growTo(metadata int64) {
 	const perTable = 4000
-	for ; g.families.sizes.Load().metadata < metadata; g.keys += perTable {
+	for ; g.families.sizes.Load().Metadata < metadata; g.keys += perTable {
 		g.write(g.keys, 1, perTable)
 	}
 	g.write(0, g.keys/perTable, perTable)
@@ -83,7 +83,7 @@ func (g *growthDB) measure() readCost {
 		zipfian: run(func() int { return 2 * int(zipf.Uint64()*1_000_003%uint64(g.keys)) }),
 		missing: run(func() int { return 2*rng.IntN(g.keys) + 1 }),
 	}
-	g.t.Logf("%d keys, %d bytes of metadata, %d pinned: %+v", g.keys, g.families.sizes.Load().metadata, g.cache.Metrics().PinnedBytes, c)
+	g.t.Logf("%d keys, %d bytes of metadata, %d pinned: %+v", g.keys, g.families.sizes.Load().Metadata, g.cache.Metrics().PinnedBytes, c)
 	return c
 }
 

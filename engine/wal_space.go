@@ -39,7 +39,7 @@ const (
 // more compaction. The caller must hold queue.stageMu.
 func (db *DB) measureWALExcess() {
 	limit := 2 * db.mem.Bytes()
-	limit += min(limit, db.families.sizes.Load().stored/4)
+	limit += min(limit, db.families.sizes.Load().Stored/4)
 	db.mem.walExcess.Store(max(0, db.wal.CurrentBytes()-limit))
 }
 
@@ -58,7 +58,7 @@ type walUsage struct {
 }
 
 func (db *DB) walUsage() walUsage {
-	return walUsage{db.currentWAL().Space(), db.loadMemtableGroups().bytes(), db.families.sizes.Load().stored}
+	return walUsage{db.currentWAL().Space(), db.loadMemtableGroups().bytes(), db.families.sizes.Load().Stored}
 }
 
 // unflushed returns the bytes that Open would replay. A compressed WAL counts as its contents.

@@ -194,12 +194,12 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) err
 	if b.count == 0 {
 		return db.syncWAL(policy)
 	}
-	admitted, err := db.disk.admit(db.ctx, b.rep, int64(b.count), policy)
+	admitted, err := db.disk.Admit(db.ctx, b.rep, int64(b.count), policy)
 	if err != nil {
 		return fmt.Errorf("write to %s: %w", db.dir, err)
 	}
 	if admitted > 0 {
-		defer db.disk.endWrite(admitted)
+		defer db.disk.EndWrite(admitted)
 	}
 	c := db.queue.newCommit(b, policy)
 	c.precondition = precondition

@@ -1,4 +1,4 @@
-package engine
+package diskspace
 
 import (
 	"errors"
@@ -11,22 +11,22 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 )
 
-// unlimited is the free space of a file system without a limit, such as NewMemFS. The engine keeps
+// Unlimited is the free space of a file system without a limit, such as NewMemFS. The engine keeps
 // no reserve there.
-const unlimited = math.MaxInt64
+const Unlimited = math.MaxInt64
 
-// reserveFS is the file system for the WAL, the manifest, flushes and compactions. It holds disk
+// ReserveFS is the file system for the WAL, the manifest, flushes and compactions. It holds disk
 // space in the file CAMBIUM-RESERVE, where no other program can take it. When a write finds the
-// disk full, reserveFS shortens that file by just enough and repeats the write.
-type reserveFS struct {
+// disk full, ReserveFS shortens that file by just enough and repeats the write.
+type ReserveFS struct {
 	vfs.FS
-	dir string
+	Dir string
 
 	// writeBudget is the number of bytes that may be written before the space must be measured
 	// again.
 	writeBudget atomic.Int64
-	// lowSpace is true if space is too scarce to preallocate or zero the WAL ahead of its records.
-	lowSpace atomic.Bool
+	// LowSpace is true if space is too scarce to preallocate or zero the WAL ahead of its records.
+	LowSpace atomic.Bool
 
 	mu sync.Mutex // held while the reserve file is measured or resized
 }
@@ -35,20 +35,20 @@ type reserveFS struct {
 // use.
 const releaseSlack = 32 << 10
 
-func (r *reserveFS) path() string { return filename.Path(r.dir, filename.Reserve, 0) }
+func (r *ReserveFS) path() string { return filename.Path(r.Dir, filename.Reserve, 0) }
 
-// free returns the free space outside the reserve. If that is unknown, it returns unlimited.
-func (r *reserveFS) free() int64 {
-	n, err := r.FS.Free(r.dir)
+// FreeBytes returns the free space outside the reserve. If that is unknown, it returns unlimited.
+func (r *ReserveFS) FreeBytes() int64 {
+	n, err := r.FS.Free(r.Dir)
 	if err != nil {
-		return unlimited
+		return Unlimited
 	}
 	return n
 }
 
 // held returns the space in the reserve file. It is less than the file's size if the file system
 // cannot preallocate, or if a copy has made the file sparse.
-func (r *reserveFS) held() int64 {
+func (r *ReserveFS) held() int64 {
 	info, err := r.Stat(r.path())
 	if err != nil {
 		return 0
@@ -56,13 +56,13 @@ func (r *reserveFS) held() int64 {
 	return min(info.Size(), vfs.Allocated(info))
 }
 
-// resize grows the reserve to target bytes as far as the disk allows, but keeps it within limit. It
+// Resize grows the reserve to target bytes as far as the disk allows, but keeps it within limit. It
 // returns the size of the reserve, and that size plus the free space.
-func (r *reserveFS) resize(target, limit int64) (held, available int64) {
+func (r *ReserveFS) Resize(target, limit int64) (held, available int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	held, free := r.held(), r.free()
-	free = min(free, unlimited/2) // avoids an overflow
+	held, free := r.held(), r.FreeBytes()
+	free = min(free, Unlimited/2) // avoids an overflow
 	target = min(target, limit, held+free) / vfs.HoleUnit * vfs.HoleUnit
 	if target == held || (target < held && held <= limit) {
 		return held, held + free
@@ -79,7 +79,7 @@ func (r *reserveFS) resize(target, limit int64) (held, available int64) {
 		_ = f.Truncate(target) // a reserve that stays too large does no harm
 		return r.held(), held + free
 	}
-	if !errors.Is(f.Preallocate(target), ErrNoSpace) {
+	if !errors.Is(f.Preallocate(target), vfs.ErrNoSpace) {
 		return r.held(), held + free
 	}
 	// A quota or another writer makes some of the free space unusable. Search for the limit.
@@ -94,8 +94,8 @@ func (r *reserveFS) resize(target, limit int64) (held, available int64) {
 
 // releaseFor releases space for a write of n bytes if err means that the disk is full. It reports
 // whether the caller should try again.
-func (r *reserveFS) releaseFor(err error, n int) bool {
-	if err == nil || !errors.Is(err, ErrNoSpace) {
+func (r *ReserveFS) releaseFor(err error, n int) bool {
+	if err == nil || !errors.Is(err, vfs.ErrNoSpace) {
 		return false
 	}
 	r.writeBudget.Store(0)
@@ -106,14 +106,14 @@ func (r *reserveFS) releaseFor(err error, n int) bool {
 		return false
 	}
 	defer f.Close()
-	r.lowSpace.Store(true)
+	r.LowSpace.Store(true)
 	size, err := f.Size()
 	return err == nil && size > 0 && f.Truncate(max(0, size-int64(n)-releaseSlack)) == nil
 }
 
 // changeDir runs op, which adds a directory entry. It tries only twice, because the reserve cannot
 // provide inodes.
-func (r *reserveFS) changeDir(op func() error) error {
+func (r *ReserveFS) changeDir(op func() error) error {
 	if err := op(); !r.releaseFor(err, 0) {
 		return err
 	}
@@ -121,7 +121,7 @@ func (r *reserveFS) changeDir(op func() error) error {
 }
 
 // Create implements vfs.FS.
-func (r *reserveFS) Create(name string, mode vfs.Mode) (f vfs.File, err error) {
+func (r *ReserveFS) Create(name string, mode vfs.Mode) (f vfs.File, err error) {
 	err = r.changeDir(func() error {
 		f, err = r.FS.Create(name, mode)
 		return err
@@ -130,21 +130,21 @@ func (r *reserveFS) Create(name string, mode vfs.Mode) (f vfs.File, err error) {
 }
 
 // OpenReadWrite implements vfs.FS.
-func (r *reserveFS) OpenReadWrite(name string, mode vfs.Mode) (vfs.File, error) {
+func (r *ReserveFS) OpenReadWrite(name string, mode vfs.Mode) (vfs.File, error) {
 	return r.wrap(r.FS.OpenReadWrite(name, mode))
 }
 
 // Rename implements vfs.FS.
-func (r *reserveFS) Rename(oldName, newName string) error {
+func (r *ReserveFS) Rename(oldName, newName string) error {
 	return r.changeDir(func() error { return r.FS.Rename(oldName, newName) })
 }
 
 // MkdirAll implements vfs.FS.
-func (r *reserveFS) MkdirAll(dir string) error {
+func (r *ReserveFS) MkdirAll(dir string) error {
 	return r.changeDir(func() error { return r.FS.MkdirAll(dir) })
 }
 
-func (r *reserveFS) wrap(f vfs.File, err error) (vfs.File, error) {
+func (r *ReserveFS) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func (r *reserveFS) wrap(f vfs.File, err error) (vfs.File, error) {
 // reserveBackedFile is a file whose writes may use the reserve.
 type reserveBackedFile struct {
 	vfs.File
-	reserve *reserveFS
+	reserve *ReserveFS
 }
 
 // WriteAt implements vfs.File.
@@ -170,7 +170,7 @@ func (f *reserveBackedFile) WriteAt(p []byte, off int64) (int, error) {
 // be repeated, so Sync releases space for the caller's next attempt with a new file.
 func (f *reserveBackedFile) Sync() error {
 	err := f.File.Sync()
-	if errors.Is(err, ErrNoSpace) {
+	if errors.Is(err, vfs.ErrNoSpace) {
 		size, _ := f.Size()
 		f.reserve.releaseFor(err, int(min(size, math.MaxInt32)))
 	}
@@ -183,12 +183,12 @@ func (f *reserveBackedFile) Preallocate(size int64) error {
 	if err != nil {
 		return err
 	}
-	if !f.reserve.lowSpace.Load() {
+	if !f.reserve.LowSpace.Load() {
 		err := f.File.Preallocate(size)
-		if !errors.Is(err, ErrNoSpace) || f.reserve.free() == unlimited {
+		if !errors.Is(err, vfs.ErrNoSpace) || f.reserve.FreeBytes() == Unlimited {
 			return err
 		}
-		f.reserve.lowSpace.Store(true)
+		f.reserve.LowSpace.Store(true)
 		f.reserve.writeBudget.Store(0)
 		if err := f.Truncate(before); err != nil { // frees any part that was allocated
 			return err
