@@ -73,7 +73,7 @@ func (db *DB) backup(ctx context.Context, dir string) (BackupInfo, error) {
 	return (&backupWriter{ctx: ctx, dir: d, stored: map[storedKey]backupdir.File{}}).write(db)
 }
 
-// Backup adds a backup of the database in dbDir to backupdir.Dir, as DB.Backup does. opts may be
+// Backup adds a backup of the database in dbDir to backupDir, as DB.Backup does. opts may be
 // nil. The database may be closed, or open in another process. Backup does not modify it, and
 // includes the writes that are only in its WAL.
 //

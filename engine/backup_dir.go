@@ -75,7 +75,7 @@ func VerifyBackup(ctx context.Context, dir string, id int, opts *Options) error 
 	return errors.Join(problems...)
 }
 
-// Restore creates a database in dbDir from the backup with the given ID in backupdir.Dir. ID 0
+// Restore creates a database in dbDir from the backup with the given ID in backupDir. ID 0
 // selects the newest backup. opts may be nil. dbDir must be empty or not exist, and may be the root
 // of a volume. Otherwise Restore returns ErrInvalidArgument.
 //

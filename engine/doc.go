@@ -72,6 +72,8 @@
 //
 // # Source files
 //
+// The parts that need little of a DB are packages in internal/lsm, which ARCHITECTURE.md lists.
+//
 //   - The handle and its settings: db.go, options.go, errors.go, events.go, callbacks.go, fs.go
 //   - Opening: open.go, open_read_only.go, open_tables.go
 //   - Recovery: recover*.go, close_record.go, dropped_tail.go

@@ -21,7 +21,7 @@ import (
 // Open must refuse a database before it changes or creates any file. It learns about the owner and
 // the features in these steps, none of which writes:
 //
-//  1. directory.HoldsDatabase identifies the owner from file names, magic numbers and OPTIONS.
+//  1. Listing.HoldsDatabase identifies the owner from file names, magic numbers and OPTIONS.
 //  2. loadManifest checks the settings, the tree, and that all files are in this directory.
 //  3. openTables checks the format and the properties of each table and blob file.
 //  4. Replay checks each batch in the WAL. If it has to flush before it has seen the last batch,

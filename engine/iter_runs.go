@@ -106,7 +106,7 @@ type rangeDelCursor struct {
 	tables []*manifest.Table // the run's tables that may have range tombstones; nil for a memtable
 
 	// If loaded is true, set has the run's tombstones within keys. They are those of one memtable
-	// or table, and HidingSeq is its HidingSeq.
+	// or table, and hidingSeq is its HidingSeq.
 	loaded    bool
 	keys      rangedel.Range
 	set       *rangedel.Set

@@ -67,7 +67,7 @@ type tuning struct {
 	minSpanKeys int
 	// retryDelay is the delay before failed background work is retried. The default is 200 ms.
 	retryDelay time.Duration
-	// memory.CacheBytes, if positive, fixes the capacity of the block cache.
+	// cacheBytes, if positive, fixes the capacity of the block cache.
 	cacheBytes int64
 	// readerBytes, if positive, replaces the limit on the memory of table readers.
 	readerBytes int64
@@ -95,7 +95,7 @@ func (t tuning) withDefaults() tuning {
 }
 
 // newMemoryBudget divides o.MemoryBudget. Memtables get memory.MemtableLimit, or half of that if
-// they are small and numerous. The Go heap gets heapBytes, and the block cache gets the rest.
+// they are small and numerous. The Go heap gets a fixed part, and the block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush

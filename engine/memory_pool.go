@@ -47,7 +47,7 @@ func (db *DB) reserveMemtables(groups memtableGroups) {
 	}
 }
 
-// MemtableBytes implements memory.Config.Memtables.
+// memtableBytes implements memory.Config.Memtables.
 func (db *DB) memtableBytes() (_ int64, open bool) {
 	groups := db.loadMemtableGroups()
 	return groups.bytes(), groups != nil

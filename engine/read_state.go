@@ -63,7 +63,7 @@ type readState struct {
 	debtOnce  sync.Once // guards debtBytes
 	debtBytes int64
 
-	spaceOnce    sync.Once // guards pacing.SpaceBacklog
+	spaceOnce    sync.Once // guards spaceBacklog
 	spaceBacklog float64
 
 	refs atomic.Int64 // never rises again once it reaches 0

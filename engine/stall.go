@@ -198,7 +198,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	return limit, cause, err
 }
 
-// pacing.WriteController measures the backlog of flushes and compactions. The column family with
+// writeController measures the backlog of flushes and compactions. The column family with
 // the largest backlog counts.
 func (db *DB) writeController(groups memtableGroups) pacing.WriteController {
 	size := float64(db.budget.memtable)

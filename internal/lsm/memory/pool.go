@@ -122,7 +122,7 @@ func (p *Member) Exceeds(fraction float64) bool {
 	return p.Databases.Load() > 1 && float64(p.MemtableBytes.Load()) >= fraction*float64(MemtableLimit(p.Budget)) && p.current.Load() > p.MemtableShare()
 }
 
-// Thresholds for Member.exceeds. At FlushThreshold a database flushes its memtables early. At
+// Thresholds for Member.Exceeds. At FlushThreshold a database flushes its memtables early. At
 // StopThreshold its writes also wait for that flush.
 const FlushThreshold, StopThreshold = 0.75, 1.0
 

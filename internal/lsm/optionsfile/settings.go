@@ -21,7 +21,7 @@ const (
 	KeyDropped       = "#cambium.dropped"    // the ID of a dropped family whose section is still in the file
 	KeyEqualKeys     = "#cambium.equal_keys" // whether keys with different bytes can be equal
 	KeyMergeLost     = "#cambium.merge_operator_lost"
-	keyNextFile      = "#cambium.next_file" // see checkForeignTable
+	keyNextFile      = "#cambium.next_file" // see File.NextFile
 	KeyDatabaseID    = "#cambium.db_id"
 	KeyMergeChecksum = "#cambium.merge_operator_crc32"
 )

@@ -27,7 +27,7 @@ type WriteController struct {
 	SinceProgress   float64 // seconds since the flush last reported progress
 	FlushRate       float64 // bytes per second
 
-	RunBacklog  float64 // 0 at RunLimits.slow, 1 at RunLimits.stop
+	RunBacklog  float64 // 0 at RunLimits.Slow, 1 at RunLimits.Stop
 	DebtBacklog float64 // 0 at DebtSlow or spaceSlow, 1 at DebtStop or spaceStop
 	DrainRate   float64 // bytes per second that compactions move out of L0
 }
@@ -62,7 +62,7 @@ func (p WriteController) memtableRate() float64 {
 }
 
 // rateFactor returns (1-p)/p, but at least about 1/50. It never stops writes entirely. If
-// compactions keep failing, allowedRate stops writes by returning the error.
+// compactions keep failing, the engine stops writes by returning the error.
 func rateFactor(p float64) float64 {
 	if p <= 0 {
 		return math.Inf(1)
