@@ -61,8 +61,8 @@ func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compactio
 	var evicted atomic.Int64
 	return func(k cache.Key, phys, raw []byte) {
 		if adaptive {
-			db.sampleLoad()
-			if _, _, busy := db.limiter.LastLoad(); busy && !db.reads.recentGets.Load() {
+			db.load.sample()
+			if _, _, busy := db.load.limiter.LastLoad(); busy && !db.load.recentGets.Load() {
 				return
 			}
 			if isSmall {

@@ -66,7 +66,7 @@ func (s *familySet) byUrgency(round int) []*Family {
 
 // compactionThreads returns the number of goroutines that may compact now.
 func (db *DB) compactionThreads() int {
-	if _, backlog, busy := db.limiter.LastLoad(); busy && backlog < 1 {
+	if _, backlog, busy := db.load.limiter.LastLoad(); busy && backlog < 1 {
 		return db.opts.CompactionThreads
 	}
 	return db.opts.CompactionThreads + db.opts.tuning.spareThreads
@@ -169,7 +169,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	env.Subcompactions = j.workers
 	if !j.unpaced {
-		env.Limiter = db.newCompactionLimiter(plan, task)
+		env.Limiter = db.load.newCompactionLimiter(plan, task)
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }
 	res, err := db.runCompaction(ctx, env, plan)
@@ -419,7 +419,7 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		DiskBlocked:     db.disk.CompactionBlocked.Load(),
 		LeaveToManual:   f.leaveToManual(version),
 		DelaysWrites:    f.settings.compaction.runLimits().Backlog(version, 0) > 0,
-		BulkWrites:      pick.mayPostpone && db.hasBulkWrites(),
+		BulkWrites:      pick.mayPostpone && db.load.hasBulkWrites(),
 		AfterRestart:    pick.mayPostpone && db.scheduler.flushAttempts == 0,
 	})
 	pick.postponed = pick.postponed || postponed

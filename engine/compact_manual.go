@@ -162,7 +162,7 @@ func (f *Family) leaveToManual(v *manifest.Version) bool {
 	if f.manualCompactions.Load() == 0 || len(v.Levels[0]) > 0 {
 		return false
 	}
-	_, backlog, _ := f.db.limiter.LastLoad()
+	_, backlog, _ := f.db.load.limiter.LastLoad()
 	return backlog < 1
 }
 

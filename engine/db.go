@@ -69,7 +69,7 @@ type DB struct {
 
 	scheduler   scheduler // shares mu and changed
 	stall       stallTracker
-	limiter     *pacing.RateLimiter
+	load        loadMonitor
 	throughput  *pacing.Throughput
 	walErrors   walErrorHandler
 	disk        diskspace.Accountant
@@ -108,8 +108,6 @@ type storage struct {
 // readCounters counts point reads.
 type readCounters struct {
 	gets, tablesProbed atomic.Int64
-	lastGets           atomic.Int64 // gets at the last load sample
-	recentGets         atomic.Bool  // gets grew between the last two samples
 }
 
 // Close cancels background work, syncs the WAL, and releases the database's files, memory and

@@ -311,7 +311,7 @@ func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, dryRun *dr
 	db.recordLineage(env, l, nil)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }
-		env.Limiter = pacing.NewPacer(task, db.flushDutyCycle)
+		env.Limiter = pacing.NewPacer(task, db.load.flushDutyCycle)
 	}
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {

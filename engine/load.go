@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -16,11 +17,21 @@ import (
 // pacedWarmUpPause is the sstable.WarmUpLimiter.PauseFactor with Options.PaceCompactions.
 const pacedWarmUpPause = 49
 
-// sampleLoad measures the load and updates the rate limiter, at most once per
+// loadMonitor samples the application's reads and writes, and derives from them how fast background
+// work should run.
+type loadMonitor struct {
+	db         *DB
+	limiter    *pacing.RateLimiter // also holds the last sample
+	lastGets   atomic.Int64        // readCounters.gets at the last sample
+	recentGets atomic.Bool         // gets grew between the last two samples
+}
+
+// sample measures the load and updates the rate limiter, at most once per
 // pacing.SampleInterval.
-func (db *DB) sampleLoad() {
+func (m *loadMonitor) sample() {
+	db := m.db
 	now := time.Now()
-	if !db.limiter.SampleDue(now) {
+	if !m.limiter.SampleDue(now) {
 		return
 	}
 	states, err := db.loadReadStates()
@@ -38,28 +49,29 @@ func (db *DB) sampleLoad() {
 		}
 	}
 	gets := db.reads.gets.Load()
-	recentGets := db.reads.lastGets.Swap(gets) != gets
-	db.reads.recentGets.Store(recentGets)
+	recentGets := m.lastGets.Swap(gets) != gets
+	m.recentGets.Store(recentGets)
 	read := recentGets || db.openIterators.Load() > 0
 	user, compacted := db.writeStats.compactionCost()
-	db.limiter.Sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
+	m.limiter.Sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
 }
 
 // hasBulkWrites reports whether writes arrive at a quarter or more of the rate at which compactions
 // drain L0. It returns false if the compaction debt already delays them.
-func (db *DB) hasBulkWrites() bool {
-	writes, backlog, _ := db.limiter.LastLoad()
+func (m *loadMonitor) hasBulkWrites() bool {
+	writes, backlog, _ := m.limiter.LastLoad()
 	if writes < pacing.IdleWriteRate || backlog >= 1 {
 		return false
 	}
-	return 4*writes >= db.throughput.DrainRate()
+	return 4*writes >= m.db.throughput.DrainRate()
 }
 
 // flushDutyCycle returns the duty cycle of the running flush. It is 1 if the database is idle, a
 // caller is waiting for the flush, or writes are waiting for the memory pool.
-func (db *DB) flushDutyCycle() float64 {
-	db.sampleLoad()
-	writes, _, busy := db.limiter.LastLoad()
+func (m *loadMonitor) flushDutyCycle() float64 {
+	db := m.db
+	m.sample()
+	writes, _, busy := m.limiter.LastLoad()
 	if !busy || db.scheduler.state().urgentFlushes > 0 || db.pool.Exceeds(memory.StopThreshold) {
 		return 1
 	}
@@ -75,7 +87,8 @@ func (db *DB) flushDutyCycle() float64 {
 // bottleneck for writes. Otherwise it is 1, unless Options.PaceCompactions is set. Compactions are
 // unpaced by default because, in a program that mostly runs the engine, reads gain more from fewer
 // sorted runs than they lose to the compaction.
-func (db *DB) compactionDutyCycle() float64 {
+func (m *loadMonitor) compactionDutyCycle() float64 {
+	db := m.db
 	groups := db.loadMemtableGroups()
 	if groups == nil {
 		return 1 // the database is closing
@@ -87,25 +100,25 @@ func (db *DB) compactionDutyCycle() float64 {
 	if p.FlushRemaining > 0 && p.MemtableBacklog >= max(0.5, p.RunBacklog, p.DebtBacklog) {
 		return 0.5
 	}
-	if writes, backlog, busy := db.limiter.LastLoad(); busy && db.opts.PaceCompactions {
+	if writes, backlog, busy := m.limiter.LastLoad(); busy && db.opts.PaceCompactions {
 		return pacing.DutyCycle(writes, p.DrainRate, backlog)
 	}
 	return 1
 }
 
 // verifyShare returns the fraction of Options.VerifyRate that Verify may use now.
-func (db *DB) verifyShare() float64 {
-	if !db.opts.PaceCompactions {
+func (m *loadMonitor) verifyShare() float64 {
+	if !m.db.opts.PaceCompactions {
 		return 1
 	}
-	db.sampleLoad()
-	if _, _, busy := db.limiter.LastLoad(); busy {
+	m.sample()
+	if _, _, busy := m.limiter.LastLoad(); busy {
 		return pacing.MinDutyCycle
 	}
 	return 1
 }
 
 // newCompactionLimiter returns the limiter of the compaction that task tracks.
-func (db *DB) newCompactionLimiter(plan *compaction.Plan, task *pacing.Task) compaction.Limiter {
-	return db.limiter.ForCompaction(plan, pacing.NewPacer(task, db.compactionDutyCycle), db.sampleLoad)
+func (m *loadMonitor) newCompactionLimiter(plan *compaction.Plan, task *pacing.Task) compaction.Limiter {
+	return m.limiter.ForCompaction(plan, pacing.NewPacer(task, m.compactionDutyCycle), m.sample)
 }

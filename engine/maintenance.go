@@ -39,7 +39,7 @@ func (db *DB) maintenanceLoop() {
 		}
 		db.shrinkWAL(&history)
 		db.spaceKeeper.check(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
-		db.sampleLoad() // for compactionThreads and hasBulkWrites
+		db.load.sample() // for compactionThreads and hasBulkWrites
 		if idle == trimTicks {
 			db.trimWAL()
 		}

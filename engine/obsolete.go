@@ -109,8 +109,8 @@ func (o *obsoleteFiles) add(db *DB, files ...obsoleteFile) {
 
 // pause sleeps between two steps of a deletion. took is the duration of the previous step.
 func (o *obsoleteFiles) pause(db *DB, took time.Duration) {
-	db.sampleLoad()
-	_, _, busy := db.limiter.LastLoad()
+	db.load.sample()
+	_, _, busy := db.load.limiter.LastLoad()
 	o.mu.Lock()
 	factor := time.Duration(normalPauseFactor)
 	backlog := o.inProgress + len(o.queue)

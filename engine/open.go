@@ -124,12 +124,13 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		},
 		opts: o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
 		backfillTurn: semaphore.NewWeighted(1),
-		throughput:   pacing.NewThroughput(), limiter: pacing.NewRateLimiter(time.Now()), reclaimer: newReclaimer(),
+		throughput:   pacing.NewThroughput(), reclaimer: newReclaimer(),
 	}
 	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsfile.File{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
 	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
+	db.load = loadMonitor{db: db, limiter: pacing.NewRateLimiter(time.Now())}
 	db.catchUp.db = db
 	db.spaceKeeper.db = db
 	db.setOrders()

@@ -24,13 +24,13 @@ func TestPaceCompactions(t *testing.T) {
 			defer db.Close()
 			require.NoError(t, db.Put([]byte("key"), nil, nil))
 			time.Sleep(pacing.SampleInterval)
-			db.sampleLoad()
-			require.Equal(t, share, db.compactionDutyCycle())
-			require.Equal(t, share, db.verifyShare())
+			db.load.sample()
+			require.Equal(t, share, db.load.compactionDutyCycle())
+			require.Equal(t, share, db.load.verifyShare())
 			time.Sleep(pacing.SampleInterval)
-			db.sampleLoad()
-			require.Equal(t, 1.0, db.compactionDutyCycle(), "an idle database must not pace compactions")
-			require.Equal(t, 1.0, db.verifyShare())
+			db.load.sample()
+			require.Equal(t, 1.0, db.load.compactionDutyCycle(), "an idle database must not pace compactions")
+			require.Equal(t, 1.0, db.load.verifyShare())
 		})
 	}
 }
@@ -64,7 +64,7 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			case "reads of the memtable":
 				blockReads("a")
 			case "nothing":
-				db.sampleLoad()
+				db.load.sample()
 				time.Sleep(pacing.SampleInterval)
 			}
 			require.NoError(t, db.Flush())
@@ -95,7 +95,7 @@ func TestSmallFamilyStaysCached(t *testing.T) {
 			}
 			for range 2 { // until the database counts as idle
 				time.Sleep(pacing.SampleInterval)
-				db.sampleLoad()
+				db.load.sample()
 			}
 			require.NoError(t, db.Flush())
 		}

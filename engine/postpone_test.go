@@ -39,7 +39,7 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 		}},
 		"the debt delays writes": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
 			user, compacted := db.writeStats.compactionCost()
-			db.limiter.Sample(user, compacted, false, 0, 1, time.Now())
+			db.load.limiter.Sample(user, compacted, false, 0, 1, time.Now())
 			db.scheduler.schedule()
 			synctest.Wait()
 		}},
@@ -52,7 +52,7 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				require.NoError(t, err)
 				defer func() { require.NoError(t, db.Close()) }()
 				db.throughput.AssumeDrainRate(c.drainRate)
-				db.limiter.AssumeWriteRate(8*pacing.IdleWriteRate, time.Now())
+				db.load.limiter.AssumeWriteRate(8*pacing.IdleWriteRate, time.Now())
 				flushes := func() int64 {
 					db.mu.Lock()
 					defer db.mu.Unlock()

@@ -26,7 +26,7 @@ func TestLimiterOrder(t *testing.T) {
 		for level := range took {
 			wg.Go(func() {
 				plan := &compaction.Plan{Inputs: []compaction.Input{{Level: level}}}
-				limiter := db.newCompactionLimiter(plan, db.throughput.BeginCompaction(plan))
+				limiter := db.load.newCompactionLimiter(plan, db.throughput.BeginCompaction(plan))
 				for range 40 {
 					if err := limiter.Wait(t.Context(), 64<<10); err != nil {
 						t.Error(err)

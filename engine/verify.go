@@ -104,7 +104,7 @@ type verifier struct {
 // newVerifier returns a verifier that reads rate bytes per second. A negative rate is unlimited.
 func (db *DB) newVerifier(ctx context.Context, rate int64) *verifier {
 	v := &verifier{db: db, ctx: ctx, failed: make(map[string]bool), live: make(map[uint64]*blob.LiveSet)}
-	v.fs = &pacedFS{FS: db.fs, ctx: ctx, rate: rate, share: db.verifyShare, count: v.countRead}
+	v.fs = &pacedFS{FS: db.fs, ctx: ctx, rate: rate, share: db.load.verifyShare, count: v.countRead}
 	return v
 }
 
