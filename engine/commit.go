@@ -13,9 +13,9 @@ import (
 
 // The write path.
 //
-// Every write and every transaction is encoded as a batch and passed to DB.commit. Concurrent
-// commits form groups that share a WAL sync. There is no dedicated writer goroutine: one of the
-// callers, the leader, does the work for its group.
+// Every write and every transaction is encoded as a batch and passed to commitQueue.commit.
+// Concurrent commits form groups that share a WAL sync. There is no dedicated writer goroutine: one
+// of the callers, the leader, does the work for its group.
 //
 //	         one leader at a time, under stageMu        groups overlap     in group order
 //	        +-----------------------------------+      +--------------+   +--------------+
@@ -105,6 +105,7 @@ const (
 
 // commitQueue holds the shared state of the write path.
 type commitQueue struct {
+	db      *DB
 	commits sync.Pool // of *commit
 
 	mu      sync.Mutex // guards leading and pending
@@ -133,8 +134,7 @@ func (q *commitQueue) init(lastSeq uint64) {
 
 // commit runs c through the write path. It returns when c is visible, has failed, or has been
 // rejected.
-func (db *DB) commit(c *commit) error {
-	q := &db.queue
+func (q *commitQueue) commit(c *commit) error {
 	q.mu.Lock()
 	if q.leading {
 		if c.waitStart.IsZero() {
@@ -149,16 +149,15 @@ func (db *DB) commit(c *commit) error {
 		q.leading = true
 		q.mu.Unlock()
 	}
-	g := db.lead(c)
-	db.finishGroup(g)
+	g := q.lead(c)
+	q.finishGroup(g)
 	return c.err
 }
 
 // lead stages c and the pending commits as one group, and then passes leadership on.
-func (db *DB) lead(c *commit) *group {
-	q := &db.queue
+func (q *commitQueue) lead(c *commit) *group {
 	q.stageMu.Lock()
-	err := db.makeRoom(c)
+	err := q.db.stall.makeRoom(c)
 	g := groupPool.Get().(*group)
 	*g = group{inline: [1]*commit{c}, policy: wal.None, bytes: len(c.rep)}
 	g.members = g.inline[:]
@@ -169,7 +168,7 @@ func (db *DB) lead(c *commit) *group {
 		g.fail(err)
 	}
 	for staged := 0; staged < len(g.members) && c.err == nil; {
-		staged = db.stageGroup(g, staged)
+		staged = q.stageGroup(g, staged)
 		if c.err == nil {
 			// Also take commits that arrived during staging. That is faster than waking a new
 			// leader for them. Take only commits with the group's policy, so that none waits for a
@@ -219,8 +218,8 @@ func (q *commitQueue) fillGroup(g *group, only *wal.Policy) {
 // hold stageMu.
 //
 // If an append fails, the whole group fails, and so does every later group in the same WAL.
-func (db *DB) stageGroup(g *group, staged int) int {
-	q := &db.queue
+func (q *commitQueue) stageGroup(g *group, staged int) int {
+	db := q.db
 	g.log = db.wal
 	for i, m := range g.members[staged:] {
 		rep, count, err := m.prepare()
@@ -272,8 +271,7 @@ func (c *commit) prepare() (rep []byte, count uint32, err error) {
 // If an earlier group is still unpublished, finishGroup leaves g in the ready map for that group's
 // leader. Otherwise it publishes g and the consecutive ready groups after it, and wakes their
 // members. Each writer is therefore woken only once, even if one sync completes many groups.
-func (db *DB) finishGroup(g *group) {
-	q := &db.queue
+func (q *commitQueue) finishGroup(g *group) {
 	g.err = g.members[0].err // a staging error applies to the whole group
 	if g.err == nil && g.pos != (wal.Position{}) {
 		g.err = g.log.Commit(g.pos, g.policy)
@@ -286,7 +284,7 @@ func (db *DB) finishGroup(g *group) {
 		return
 	}
 	for last := g; last != nil; last = last.next {
-		db.publish(last)
+		q.publish(last)
 		last.next = q.ready[last.id+1]
 		delete(q.ready, last.id+1)
 	}
@@ -302,19 +300,18 @@ func (db *DB) finishGroup(g *group) {
 
 // publish makes g visible, or marks it as failed. g must be the next group in order, and the caller
 // must hold publishMu.
-func (db *DB) publish(g *group) {
-	q := &db.queue
+func (q *commitQueue) publish(g *group) {
 	if g.log != nil {
 		if g.err == nil {
 			g.err = q.failed // an earlier failed group left a gap in the WAL
 		}
 		if g.err != nil && q.failed == nil {
 			q.failed = g.err
-			db.handleWALError(g.err)
+			q.db.walErrors.handle(g.err)
 		}
 	}
 	if g.err == nil {
-		db.visibleSeq.Store(g.lastSeq)
+		q.db.visibleSeq.Store(g.lastSeq)
 		if g.hasOpenRange {
 			q.openRanges.Add(1)
 		}
@@ -356,4 +353,15 @@ func (q *commitQueue) newCommit(b *Batch, policy wal.Policy) *commit {
 func (q *commitQueue) freeCommit(c *commit) {
 	c.batchState, c.precondition = nil, nil
 	q.commits.Put(c)
+}
+
+// waitVisible blocks until every write up to seq is published. It returns false if the WAL fails
+// first.
+func (q *commitQueue) waitVisible(seq uint64) bool {
+	q.publishMu.Lock()
+	defer q.publishMu.Unlock()
+	for q.db.visibleSeq.Load() < seq && q.failed == nil {
+		q.publishCond.Wait()
+	}
+	return q.db.visibleSeq.Load() >= seq
 }

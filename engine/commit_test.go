@@ -61,7 +61,7 @@ func TestGroupFailsHalfway(t *testing.T) {
 	g.fail(vfs.ErrInjected)
 	visible := db.visibleSeq.Load()
 	db.queue.stageMu.Lock() // delays the replacement of the WAL
-	db.finishGroup(g)
+	db.queue.finishGroup(g)
 	require.Equal(t, visible, db.visibleSeq.Load())
 	db.queue.stageMu.Unlock()
 	require.Eventually(t, func() bool { return db.Put([]byte("k"), []byte("w"), nil) == nil }, time.Minute, time.Millisecond)
@@ -90,7 +90,7 @@ func TestGroupsArePublishedInOrder(t *testing.T) {
 					c := db.queue.newCommit(b, wal.PerWrite)
 					g.members = append(g.members, c)
 				}
-				db.stageGroup(g, 0)
+				db.queue.stageGroup(g, 0)
 				db.queue.lastGroup++
 				g.id = db.queue.lastGroup
 				if i == failing {
@@ -101,7 +101,7 @@ func TestGroupsArePublishedInOrder(t *testing.T) {
 			finished := make(chan int, len(groups))
 			for i := len(groups) - 1; i >= 0; i-- {
 				go func() {
-					db.finishGroup(groups[i])
+					db.queue.finishGroup(groups[i])
 					finished <- i
 				}()
 				if i == 0 {

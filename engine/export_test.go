@@ -171,7 +171,7 @@ func (o *Options) NoSurveys() *Options {
 // ReplaceWAL acts as if the WAL had failed, and waits until another one has taken its place.
 func (db *DB) ReplaceWAL() {
 	old := db.currentWAL()
-	db.handleWALError(errors.New("replaced by a test"))
+	db.walErrors.handle(errors.New("replaced by a test"))
 	for db.currentWAL() == old {
 		time.Sleep(time.Millisecond)
 	}

@@ -139,7 +139,7 @@ func (db *DB) rotate() error {
 	last := db.queue.lastSeq
 	header := batch.AppendLogHeader(nil, last+1, db.mem.logNum, last)
 	if err := db.wal.Rotate(num, header); err != nil {
-		db.handleWALError(err)
+		db.walErrors.handle(err)
 		return err
 	}
 	db.mu.Lock()
@@ -168,7 +168,7 @@ func (db *DB) flushMemtables() (err error) {
 	defer func() { db.throughput.End(task, tableBytes, err) }()
 
 	newest := groups[0]
-	if !db.waitVisible(newest.lastSeq) {
+	if !db.queue.waitVisible(newest.lastSeq) {
 		return errNotVisible
 	}
 	if err := db.recoverManifestWrite(); err != nil {
@@ -181,7 +181,7 @@ func (db *DB) flushMemtables() (err error) {
 	if err == nil {
 		// The next WAL segment must exist on disk before the manifest refers to it.
 		if err = db.wal.Flush(); err != nil {
-			db.handleWALError(err) // resume flushes these memtables again
+			db.walErrors.handle(err) // resume flushes these memtables again
 		}
 	}
 	if err != nil {
@@ -385,16 +385,4 @@ func (db *DB) releaseLogs(next uint64) {
 			db.log.Warn("cannot release a flushed WAL segment", "file", filename.Base(filename.Log, num), "err", err)
 		}
 	}
-}
-
-// waitVisible blocks until every write up to seq is published. It returns false if the WAL fails
-// first.
-func (db *DB) waitVisible(seq uint64) bool {
-	q := &db.queue
-	q.publishMu.Lock()
-	defer q.publishMu.Unlock()
-	for db.visibleSeq.Load() < seq && q.failed == nil {
-		q.publishCond.Wait()
-	}
-	return db.visibleSeq.Load() >= seq
 }

@@ -185,7 +185,7 @@ func (db *DB) syncStagedWrites() error {
 	}
 	err := db.wal.SyncAll()
 	if err != nil {
-		db.handleWALError(err)
+		db.walErrors.handle(err)
 	}
 	return err
 }
@@ -210,7 +210,7 @@ func (f *Family) throttleIngest(tables []*externalTable) error {
 		if err := db.writable(); err != nil {
 			return err
 		}
-		limit, cause, err := db.allowedRate(0)
+		limit, cause, err := db.stall.allowedRate(0)
 		if err != nil {
 			return err
 		}
@@ -338,7 +338,7 @@ func (f *Family) ingestEdit(tables []*externalTable, places []*compaction.Plan) 
 func (db *DB) rollBackEdit() error {
 	err := db.recoverManifestWrite()
 	if err != nil {
-		db.handleWALError(err) // blocks writes until resume has repaired the manifest
+		db.walErrors.handle(err) // blocks writes until resume has repaired the manifest
 	}
 	return err
 }
@@ -360,7 +360,7 @@ func (db *DB) publishIngest(last uint64) {
 		err = db.wal.Commit(pos, wal.PerWrite)
 	}
 	if err != nil {
-		db.handleWALError(err) // the ingest has succeeded regardless
+		db.walErrors.handle(err) // the ingest has succeeded regardless
 	}
 }
 

@@ -79,7 +79,7 @@ func (m *loadMonitor) flushDutyCycle() float64 {
 	if groups == nil {
 		return 1 // the database is closing
 	}
-	p := db.writeController(groups)
+	p := db.stall.writeController(groups)
 	return pacing.DutyCycle(writes, p.FlushRate, p.MemtableBacklog)
 }
 
@@ -96,7 +96,7 @@ func (m *loadMonitor) compactionDutyCycle() float64 {
 	if len(groups) == 1 && !db.opts.PaceCompactions {
 		return 1 // no flush is running, so the state of the column families does not matter
 	}
-	p := db.writeController(groups)
+	p := db.stall.writeController(groups)
 	if p.FlushRemaining > 0 && p.MemtableBacklog >= max(0.5, p.RunBacklog, p.DebtBacklog) {
 		return 0.5
 	}

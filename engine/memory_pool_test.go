@@ -78,7 +78,7 @@ func TestIngestDoesNotRotateForPool(t *testing.T) {
 	defer db.queue.stageMu.Unlock()
 	pool.pool.MemtableBytes.Add(budget)
 	active := db.mem
-	_, _, err := db.allowedRate(0)
+	_, _, err := db.stall.allowedRate(0)
 	require.NoError(t, err)
 	require.Same(t, active, db.mem)
 	require.NoError(t, db.flushIfPoolFull())

@@ -59,7 +59,7 @@ func (db *DB) Metrics() Metrics {
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
 	m.Stalls.MaxStall = db.opts.MaxStall
-	if limit, _ := db.writeController(groups).Rate(); !math.IsInf(limit, 1) {
+	if limit, _ := db.stall.writeController(groups).Rate(); !math.IsInf(limit, 1) {
 		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())

@@ -129,9 +129,11 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsfile.File{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
-	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
 	db.load = loadMonitor{db: db, limiter: pacing.NewRateLimiter(time.Now())}
 	db.catchUp.db = db
+	db.queue.db = db
+	db.stall.db = db
+	db.walErrors.db = db
 	db.spaceKeeper.db = db
 	db.setOrders()
 	db.families.list.Store(new([]*Family))
@@ -377,7 +379,7 @@ func (db *DB) walOptions() wal.Options {
 		Compress:     db.opts.compressesWAL(),
 		Merge:        batch.Merge,
 		OnWrite:      func(n int64) { db.writeStats.add("wal", -1, "", n) },
-		OnFail:       db.checkWALError,
+		OnFail:       db.walErrors.check,
 		Logger:       db.log,
 	}
 }

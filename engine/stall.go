@@ -18,9 +18,9 @@ const (
 	stallIngest = "ingest"
 )
 
-// stallTracker records write stalls and holds the state of the write delay.
+// stallTracker delays writes while background work is behind, and records those stalls.
 type stallTracker struct {
-	notify func(StallInfo)
+	db *DB
 
 	mu           sync.Mutex // guards the fields below
 	cause        string
@@ -63,9 +63,10 @@ const (
 
 // makeRoom applies backpressure to c and then rotates the memtable if c's batch does not fit. The
 // caller must hold queue.stageMu.
-func (db *DB) makeRoom(c *commit) error {
+func (s *stallTracker) makeRoom(c *commit) error {
+	db := s.db
 	db.measureWALExcess()
-	if err := db.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
+	if err := s.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
 		return err
 	}
 	if db.budget.fits(db.mem, int64(len(c.rep))) {
@@ -87,8 +88,8 @@ func (b *memoryBudget) fits(m *memtableGroup, n int64) bool {
 // room for them, or one can be created. It returns ErrStalled once Options.MaxStall has passed
 // since *since. If *since is zero, delayWrite sets it when it first waits. The caller must hold
 // queue.stageMu.
-func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
-	s := &db.stall
+func (s *stallTracker) delayWrite(n int64, since *time.Time) (err error) {
+	db := s.db
 	s.owedBytes += float64(n)
 	if s.owedBytes < s.uncheckedBytes && db.budget.fits(db.mem, n) {
 		s.followerBytes = 0
@@ -99,7 +100,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	waiting, tolerated := false, deferrable
 	defer func() {
 		if waiting {
-			db.stall.end()
+			s.end()
 		}
 		if err != nil {
 			s.owedBytes = max(0, s.owedBytes-float64(n)) // the write failed, so it owes nothing
@@ -114,7 +115,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err := db.flushIfPoolFull(); err != nil {
 			return fmt.Errorf("start a new WAL segment: %w", err)
 		}
-		limit, cause, err := db.allowedRate(n)
+		limit, cause, err := s.allowedRate(n)
 		if err != nil {
 			return err
 		}
@@ -133,7 +134,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		now := time.Now()
 		if !waiting {
 			waiting, tolerated = true, pacing.TimerGranularity
-			db.stall.begin(cause)
+			s.begin(cause)
 		}
 		if since.IsZero() {
 			*since = now
@@ -173,16 +174,17 @@ func (db *DB) writable() error {
 // rate is 0 if n more bytes do not fit in the memtable and the immutable memtables are at their
 // limit. It is also 0 while writes must wait for a flush because the memory pool is full. If a
 // backlog is at its limit and background work is failing, allowedRate returns that error.
-func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
+func (s *stallTracker) allowedRate(n int64) (limit float64, cause string, err error) {
+	db := s.db
 	groups := db.loadMemtableGroups()
 	if groups == nil {
 		return 0, "", ErrClosed
 	}
 	db.reserveMemtables(groups)
-	p := db.writeController(groups)
+	p := s.writeController(groups)
 	if db.disk.CompactionBlocked.Load() { // the backlog would stall the deletes that free space
 		p.DebtBacklog = 0
-		if s := db.scheduler.state(); s.compacting == 0 || s.compactErr != nil {
+		if work := db.scheduler.state(); work.compacting == 0 || work.compactErr != nil {
 			p.RunBacklog = 0
 		}
 	}
@@ -200,7 +202,8 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 
 // writeController measures the backlog of flushes and compactions. The column family with
 // the largest backlog counts.
-func (db *DB) writeController(groups memtableGroups) pacing.WriteController {
+func (s *stallTracker) writeController(groups memtableGroups) pacing.WriteController {
+	db := s.db
 	size := float64(db.budget.memtable)
 	held := size*float64(len(groups)-1) + float64(groups[0].Bytes())
 	p, flushProgress := db.throughput.Measure(held, size*float64(1+db.budget.maxImmutable))
@@ -248,7 +251,7 @@ func (s *stallTracker) begin(cause string) {
 	s.mu.Lock()
 	s.cause, s.since = cause, time.Now()
 	s.mu.Unlock()
-	s.notify(StallInfo{Reason: cause})
+	notify(s.db, s.db.opts.Events.Stalled, StallInfo{Reason: cause})
 }
 
 func (s *stallTracker) end() {
@@ -265,7 +268,7 @@ func (s *stallTracker) end() {
 	}
 	s.byCause[cause] += d
 	s.mu.Unlock()
-	s.notify(StallInfo{Reason: cause, Ended: true, Waited: d})
+	notify(s.db, s.db.opts.Events.Stalled, StallInfo{Reason: cause, Ended: true, Waited: d})
 }
 
 // metrics returns the stalls so far, including waits for the WAL. The advice addresses the cause

@@ -16,38 +16,39 @@ import (
 // contents of the memtables and creates a new WAL. One manifest edit adds the tables and advances
 // the log number past the failed WAL. All writes fail until that edit is durable.
 type walErrorHandler struct {
+	db *DB
+
 	mu      sync.Mutex    // guards the fields below
 	err     error         // why the WAL failed; nil while it is healthy
 	running bool          // resumeLoop is running
 	done    chan struct{} // closed when resumeLoop exits
 }
 
-// handleWALError records that the current WAL has failed and starts resumeLoop. The caller may hold
+// handle records that the current WAL has failed and starts resumeLoop. The caller may hold
 // queue.publishMu.
-func (db *DB) handleWALError(err error) {
-	h := &db.walErrors
+func (h *walErrorHandler) handle(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.err != nil {
 		return
 	}
 	h.err = err
-	db.log.Error("WAL failed; rejecting writes until the memtables are flushed and a new WAL is created", "err", err)
-	if h.running || db.closed.Load() {
+	h.db.log.Error("WAL failed; rejecting writes until the memtables are flushed and a new WAL is created", "err", err)
+	if h.running || h.db.closed.Load() {
 		return
 	}
 	h.running = true
 	h.done = make(chan struct{})
-	go db.resumeLoop(h.done)
+	go h.resumeLoop(h.done)
 }
 
-// checkWALError calls handleWALError if the current WAL has failed. The WAL calls it on any
+// check calls handle if the current WAL has failed. The WAL calls it on any
 // failure, including one in the background. Writes that were acknowledged before their sync then
 // become durable even if no other write follows. A call from a WAL that has since been replaced is
 // harmless.
-func (db *DB) checkWALError() {
-	if log := db.currentWAL(); log != nil && log.Err() != nil {
-		db.handleWALError(log.Err())
+func (h *walErrorHandler) check() {
+	if log := h.db.currentWAL(); log != nil && log.Err() != nil {
+		h.handle(log.Err())
 	}
 }
 
@@ -69,19 +70,19 @@ func (h *walErrorHandler) stop() {
 }
 
 // resumeLoop calls resume until it succeeds or the database is closed.
-func (db *DB) resumeLoop(done chan struct{}) {
+func (h *walErrorHandler) resumeLoop(done chan struct{}) {
+	db := h.db
 	defer close(done)
 	for db.ctx.Err() == nil {
 		db.queue.stageMu.Lock()
 		err := db.resume(db.ctx)
 		db.queue.stageMu.Unlock()
-		h := &db.walErrors
 		h.mu.Lock()
 		if err == nil {
 			h.err, h.running, h.done = nil, false, nil
 			h.mu.Unlock()
 			db.log.Info("replaced the failed WAL; accepting writes again")
-			db.checkWALError() // the new WAL may have failed while h.err was still set
+			h.check() // the new WAL may have failed while h.err was still set
 			db.scheduler.schedule()
 			return
 		}

@@ -203,7 +203,7 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) err
 	}
 	c := db.queue.newCommit(b, policy)
 	c.precondition = precondition
-	err = db.commit(c)
+	err = db.queue.commit(c)
 	if err == nil {
 		err = c.rejected
 	}
