@@ -90,7 +90,7 @@ func (c *catchUp) run() {
 	}
 	seed := db.set.ManifestNum() // differs in every run
 	for budget := probeBudget; c.left() > 0; budget = surveyBudget {
-		found, _ := db.survey(context.Background(), budget, seed)
+		found, _ := db.reclaimer.survey(context.Background(), budget, seed)
 		if !c.runDueSteps(seed) || !found {
 			return
 		}

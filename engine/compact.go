@@ -352,7 +352,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		if err := db.waitBackground(ctx); err != nil {
 			return err
 		}
-		db.surveyGarbage(ctx, math.MaxInt)
+		db.reclaimer.surveyGarbage(ctx, math.MaxInt)
 		if db.scheduler.state().picks != picks || ctx.Err() != nil {
 			continue
 		}

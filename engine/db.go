@@ -72,6 +72,7 @@ type DB struct {
 	load        loadMonitor
 	throughput  *pacing.Throughput
 	walErrors   walErrorHandler
+	walSpace    walSpace
 	disk        diskspace.Accountant
 	spaceKeeper spaceKeeper
 	reads       readCounters

@@ -207,7 +207,7 @@ func (db *DB) flushMemtables() (err error) {
 	db.pool.ResizeBlockCache(false)
 	db.releaseLogs(next)
 	tableBytes = db.reportFlush(infos, start)
-	db.surveyAfterFlush(tableBytes)
+	db.reclaimer.surveyAfterFlush(tableBytes)
 	return nil
 }
 

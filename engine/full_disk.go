@@ -77,7 +77,7 @@ func (k *spaceKeeper) FreeWAL(minBytes int64) {
 		_, _ = db.rotateForFlush(db.ctx) // a rejected put must not wait for the next attempt
 	}
 	if db.writable() == nil {
-		db.trimWAL()
+		db.walSpace.trim()
 	}
 	db.waitForRemovals(db.ctx)
 }

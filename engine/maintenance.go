@@ -18,7 +18,6 @@ const (
 //   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions that were postponed.
 func (db *DB) maintenanceLoop() {
-	var history walHistory
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
@@ -37,11 +36,11 @@ func (db *DB) maintenanceLoop() {
 		} else {
 			idle++
 		}
-		db.shrinkWAL(&history)
-		db.spaceKeeper.check(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
+		db.walSpace.shrink()
+		db.spaceKeeper.check(idle >= idleTicks || (db.walSpace.history.lightTicks >= trimTicks && n%trimTicks == 0))
 		db.load.sample() // for compactionThreads and hasBulkWrites
 		if idle == trimTicks {
-			db.trimWAL()
+			db.walSpace.trim()
 		}
 		if db.scheduler.state().lastPick.postponed {
 			db.scheduler.schedule()

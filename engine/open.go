@@ -124,13 +124,15 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		},
 		opts: o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
 		backfillTurn: semaphore.NewWeighted(1),
-		throughput:   pacing.NewThroughput(), reclaimer: newReclaimer(),
+		throughput:   pacing.NewThroughput(),
 	}
 	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsfile.File{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
 	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
 	db.load = loadMonitor{db: db, limiter: pacing.NewRateLimiter(time.Now())}
+	db.reclaimer = newReclaimer(db)
 	db.catchUp.db = db
+	db.walSpace.db = db
 	db.queue.db = db
 	db.stall.db = db
 	db.walErrors.db = db
@@ -311,7 +313,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	db.removeOrphans(names)
 	db.pool.ResizeBlockCache(false)
 	db.scheduler.workers.Go(db.maintenanceLoop)
-	db.scheduler.workers.Go(db.reclaimLoop)
+	db.scheduler.workers.Go(db.reclaimer.loop)
 	db.startHolePunching()
 	resume := db.scheduler.pauseCompactions()
 	db.catchUp.duringOpen()

@@ -17,7 +17,7 @@ import (
 // Reclaiming space.
 //
 // A compaction policy reacts to the bytes that are written, but a small delete or the passing of
-// time can turn any amount of data into garbage. On each tick, reclaimLoop therefore:
+// time can turn any amount of data into garbage. On each tick, reclaimer.loop therefore:
 //
 //  1. updates each family's compaction.Survey, which looks up sampled keys among the new writes;
 //  2. flushes the memtables, if their entries hide enough garbage to pay for that; and
@@ -34,6 +34,7 @@ const (
 
 // reclaimer holds the state that the surveys of all families share.
 type reclaimer struct {
+	db      *DB
 	wake    chan struct{}
 	lock    *semaphore.Weighted // held during a survey; guards the fields below and Family.survey
 	ages    writeAges
@@ -45,8 +46,8 @@ type reclaimer struct {
 	userBytes   int64 // written before windowStart
 }
 
-func newReclaimer() reclaimer {
-	return reclaimer{wake: make(chan struct{}, 1), lock: semaphore.NewWeighted(1)}
+func newReclaimer(db *DB) reclaimer {
+	return reclaimer{db: db, wake: make(chan struct{}, 1), lock: semaphore.NewWeighted(1)}
 }
 
 // noteWrites updates r.heavy from the total bytes that the application has written.
@@ -112,15 +113,16 @@ func (a *writeAges) advance(now seqMark) {
 	}
 }
 
-func (db *DB) reclaimLoop() {
+func (r *reclaimer) loop() {
+	db := r.db
 	for {
 		select {
 		case <-db.ctx.Done():
 			return
-		case <-db.reclaimer.wake:
+		case <-r.wake:
 		case <-time.After(db.opts.tuning.maintenanceInterval):
 		}
-		if db.surveyGarbage(db.ctx, surveyBudget) {
+		if r.surveyGarbage(db.ctx, surveyBudget) {
 			db.tryStartFlush()
 		}
 	}
@@ -128,10 +130,10 @@ func (db *DB) reclaimLoop() {
 
 // surveyAfterFlush starts a survey if a flush of the given size may have overwritten much of the
 // database. A fast writer can do that several times between two ticks.
-func (db *DB) surveyAfterFlush(bytes int64) {
-	if bytes >= max(heavyBytes, db.families.sizes.Load().Stored/8) {
+func (r *reclaimer) surveyAfterFlush(bytes int64) {
+	if bytes >= max(heavyBytes, r.db.families.sizes.Load().Stored/8) {
 		select {
-		case db.reclaimer.wake <- struct{}{}:
+		case r.wake <- struct{}{}:
 		default:
 		}
 	}
@@ -139,7 +141,8 @@ func (db *DB) surveyAfterFlush(bytes int64) {
 
 // surveyGarbage updates the estimates of all families, and schedules the compactions that they call
 // for. It reports whether a flush is worthwhile.
-func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
+func (r *reclaimer) surveyGarbage(ctx context.Context, budget int) (flush bool) {
+	db := r.db
 	if !db.scheduler.beginWork() {
 		return false
 	}
@@ -147,15 +150,15 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(db.ctx, cancel)()
-	_, flush = db.survey(ctx, budget, 0)
+	_, flush = r.survey(ctx, budget, 0)
 	return flush
 }
 
 // survey implements surveyGarbage, and also reports whether a compaction is worthwhile. seed is
 // compaction.SurveyEnv.Seed. The caller must keep Close from releasing the files.
-func (db *DB) survey(ctx context.Context, budget int, seed uint64) (due, flush bool) {
+func (r *reclaimer) survey(ctx context.Context, budget int, seed uint64) (due, flush bool) {
+	db := r.db
 	defer db.panicked.recoverAfter()
-	r := &db.reclaimer
 	if db.opts.tuning.noSurveys || r.lock.Acquire(ctx, 1) != nil {
 		return false, false
 	}

@@ -65,7 +65,7 @@ const (
 // caller must hold queue.stageMu.
 func (s *stallTracker) makeRoom(c *commit) error {
 	db := s.db
-	db.measureWALExcess()
+	db.walSpace.measureExcess()
 	if err := s.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
 		return err
 	}

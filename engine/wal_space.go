@@ -34,10 +34,17 @@ const (
 	lightWALBytes = 1 << 20
 )
 
-// measureWALExcess records the bytes of the current segment beyond its limit. The limit is twice
+// walSpace keeps the WAL small, by steps 1 and 2 above.
+type walSpace struct {
+	db      *DB
+	history walHistory // only maintenanceLoop uses it
+}
+
+// measureExcess records the bytes of the current segment beyond its limit. The limit is twice
 // the size of its memtables, and up to four times in a large database, where early flushes cause
 // more compaction. The caller must hold queue.stageMu.
-func (db *DB) measureWALExcess() {
+func (w *walSpace) measureExcess() {
+	db := w.db
 	limit := 2 * db.mem.Bytes()
 	limit += min(limit, db.families.sizes.Load().Stored/4)
 	db.mem.walExcess.Store(max(0, db.wal.CurrentBytes()-limit))
@@ -57,7 +64,8 @@ type walUsage struct {
 	stored    int64 // tables and live blob values
 }
 
-func (db *DB) walUsage() walUsage {
+func (w *walSpace) usage() walUsage {
+	db := w.db
 	return walUsage{db.currentWAL().Space(), db.loadMemtableGroups().bytes(), db.families.sizes.Load().Stored}
 }
 
@@ -105,10 +113,12 @@ func (h *walHistory) tick(u walUsage, oldest, written uint64) {
 	h.written = written
 }
 
-// shrinkWAL is step 2 above. It leaves the reporting of errors to the WAL's error handler.
-func (db *DB) shrinkWAL(h *walHistory) {
+// shrink is step 2 above. It leaves the reporting of errors to the WAL's error handler.
+func (w *walSpace) shrink() {
+	db := w.db
+	h := &w.history
 	log := db.currentWAL()
-	u := db.walUsage()
+	u := w.usage()
 	h.tick(u, log.Segments()[0], log.Metrics().Bytes)
 	if u.worthFlushing(h.age, db.memtableGarbage) {
 		db.tryStartFlush()
@@ -121,20 +131,20 @@ func (db *DB) shrinkWAL(h *walHistory) {
 	}
 	defer db.queue.stageMu.Unlock()
 	if err := db.wal.Flush(); err == nil { // Trim keeps a backlog file with unwritten records
-		db.trimWALLocked()
+		w.trimLocked()
 	}
 }
 
-// trimWAL frees the WAL's preallocated space and its recycled segments.
-func (db *DB) trimWAL() {
-	db.queue.stageMu.Lock() // prevents writes to the WAL and its replacement
-	defer db.queue.stageMu.Unlock()
-	db.trimWALLocked()
+// trim frees the WAL's preallocated space and its recycled segments.
+func (w *walSpace) trim() {
+	w.db.queue.stageMu.Lock() // prevents writes to the WAL and its replacement
+	defer w.db.queue.stageMu.Unlock()
+	w.trimLocked()
 }
 
-func (db *DB) trimWALLocked() {
-	if err := db.wal.Trim(); err != nil {
-		db.log.Warn("cannot free the preallocated space of the WAL", "err", err)
+func (w *walSpace) trimLocked() {
+	if err := w.db.wal.Trim(); err != nil {
+		w.db.log.Warn("cannot free the preallocated space of the WAL", "err", err)
 	}
 }
 
@@ -143,7 +153,7 @@ func (db *DB) trimWALLocked() {
 func (db *DB) closeWAL() error {
 	db.queue.stageMu.Lock()
 	defer db.queue.stageMu.Unlock()
-	small := db.walUsage().unflushed() < smallWAL
+	small := db.walSpace.usage().unflushed() < smallWAL
 	// The handler also has a cause if a failed ingest could not be rolled back yet.
 	logErr := cmp.Or(db.wal.Close(), db.walErrors.cause())
 	if logErr == nil && small {
