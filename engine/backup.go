@@ -133,7 +133,7 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 	}
 	var err error
 	if db.readOnly {
-		err = recordsAfterDamage(db.droppedTails)
+		err = recordsAfterDamage(db.tails.list)
 	} else {
 		err = db.Flush()
 	}

@@ -181,7 +181,7 @@ func (c *catchUp) runStep(f *Family, pick func(*manifest.Version) *compaction.Pl
 		cost += plan.Bytes()
 		_ = db.recoverManifestWrite() // the next open would report a torn edit; it copes if this fails too
 	}
-	if err != nil && !db.reportCorruption(err) { // the next plan avoids a corrupt file
+	if err != nil && !db.damage.reportCorruption(err) { // the next plan avoids a corrupt file
 		db.log.Warn("cannot compact while opening or closing the database; leaving the work for later", "family", f.meta.Name, "err", err)
 		return cost, false
 	}

@@ -96,7 +96,7 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 // check verifies the files of db, which is open read-only.
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
 	v := db.newVerifier(ctx, -1)
-	v.progress, v.report.DroppedTails = progress, db.droppedTails
+	v.progress, v.report.DroppedTails = progress, db.tails.list
 	v.report.lostOperator = slices.ContainsFunc(db.families.all(), (*Family).hasLostOperator)
 	for _, g := range db.loadMemtableGroups() {
 		for _, m := range g.members {

@@ -108,7 +108,7 @@ func (f *Family) runAutomatic(j compactionJob) error {
 	if err == nil || !f.db.set.HasFamily(f.meta.ID) {
 		return nil
 	}
-	if f.db.reportCorruption(err) { // no plan reads that file again
+	if f.db.damage.reportCorruption(err) { // no plan reads that file again
 		notify(f.db, f.db.opts.Events.BackgroundError, err)
 		return nil
 	}
@@ -176,8 +176,8 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	if err != nil {
 		err = cmp.Or(db.panicked.err(), err)
 		// The reservation keeps the plan from being picked again until the file is recorded.
-		if err = classify(err); !db.reportCorruption(err) && errors.Is(err, ErrUnsupported) {
-			db.reportUnsupported(ctx, j.version, plan)
+		if err = classify(err); !db.damage.reportCorruption(err) && errors.Is(err, ErrUnsupported) {
+			db.damage.reportUnsupported(ctx, j.version, plan)
 		}
 		return err
 	}

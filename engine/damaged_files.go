@@ -67,6 +67,7 @@ func (c CorruptionInfo) String() string {
 
 // damagedFiles records the files in which corruption has been found.
 type damagedFiles struct {
+	db   *DB
 	nums atomic.Pointer[compaction.Damage] // the file numbers in files; replaced under mu
 
 	repairMu sync.Mutex // serializes RepairFiles
@@ -125,14 +126,15 @@ func (d *damagedFiles) update(num uint64, f *damagedFile) bool {
 // reportCorruption records and reports the file in which err found corruption, unless that has been
 // done before. It returns false if err is another kind of error or names no file that the database
 // needs. The caller must not hold db.mu.
-func (db *DB) reportCorruption(err error) bool {
+func (d *damagedFiles) reportCorruption(err error) bool {
 	ce, ok := corrupt.As(err)
 	// After a panic of the comparator, an intact file can seem to be out of order.
-	return ok && db.panicked.err() == nil && db.reportUnreadable(path.Base(ce.File), ce)
+	return ok && d.db.panicked.err() == nil && d.reportUnreadable(path.Base(ce.File), ce)
 }
 
 // reportUnreadable is like reportCorruption, for the file name and any permanent error in it.
-func (db *DB) reportUnreadable(name string, err error) bool {
+func (d *damagedFiles) reportUnreadable(name string, err error) bool {
+	db := d.db
 	if db.closed.Load() {
 		return false
 	}
@@ -140,7 +142,7 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	if ok && kind == filename.Current {
 		kind, num = filename.Manifest, db.set.ManifestNum() // a new manifest also replaces CURRENT
 	}
-	if !ok || db.damage.set()[num] {
+	if !ok || d.set()[num] {
 		return ok
 	}
 	versions := db.set.All() // the file's deletion removes the record, so it must wait
@@ -154,7 +156,7 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 		info.Family = version.Name
 		info.Lower, info.Upper = keyRangeOf(version, kind, num, db.opts.MaxKeyBytes)
 	}
-	if !db.damage.update(num, &damagedFile{info: info, kind: kind, found: time.Now()}) {
+	if !d.update(num, &damagedFile{info: info, kind: kind, found: time.Now()}) {
 		return true
 	}
 	msg := "found a damaged file; the rest of the database keeps working"
@@ -174,15 +176,15 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 // reportUnsupported runs after plan has failed with ErrUnsupported, which need not name a file. It
 // finds the input tables with such a feature in a data block, where Open cannot see it. It records
 // them like damaged ones, because a retry would fail too.
-func (db *DB) reportUnsupported(ctx context.Context, version *manifest.Version, plan *compaction.Plan) {
+func (d *damagedFiles) reportUnsupported(ctx context.Context, version *manifest.Version, plan *compaction.Plan) {
 	for _, in := range plan.Inputs {
 		for _, t := range in.Tables {
-			v := db.newVerifier(ctx, -1)
+			v := d.db.newVerifier(ctx, -1)
 			if v.verifyTable(version, t) != nil {
 				return
 			}
 			if err := errors.Join(v.report.Problems...); errors.Is(err, ErrUnsupported) {
-				db.reportUnreadable(filename.Base(filename.Table, t.Num), err)
+				d.reportUnreadable(filename.Base(filename.Table, t.Num), err)
 			}
 		}
 	}
@@ -192,7 +194,7 @@ func (db *DB) reportUnsupported(ctx context.Context, version *manifest.Version, 
 // caller. err may be nil.
 func (db *DB) readError(err error) error {
 	if err != nil {
-		db.reportCorruption(err)
+		db.damage.reportCorruption(err)
 	}
 	return classify(err)
 }
@@ -264,11 +266,12 @@ func (d *damagedFiles) list(set *manifest.Set, versions ...*manifest.Version) (o
 
 // replaceDamagedLogs rewrites the manifest or the WAL from memory if Verify has found damage in
 // them, because the next Open could not read them.
-func (db *DB) replaceDamagedLogs() (err error) {
-	if db.readOnly || db.damage.set() == nil || db.closed.Load() {
+func (d *damagedFiles) replaceDamagedLogs() (err error) {
+	db := d.db
+	if db.readOnly || d.set() == nil || db.closed.Load() {
 		return nil
 	}
-	for num := range db.damage.set() {
+	for num := range d.set() {
 		if num == db.set.ManifestNum() {
 			err = errors.Join(err, db.set.Rewrite())
 		} else if slices.Contains(db.currentWAL().Segments(), num) {

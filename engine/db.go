@@ -92,7 +92,7 @@ type DB struct {
 	catchUp        catchUp
 	lastFlushTrial flushTrial    // guarded by queue.stageMu
 	openedManifest manifestState // the manifest that a read-only database was opened from
-	droppedTails   []DroppedTail // constant after Open
+	tails          droppedTails
 }
 
 // storage gives the components of a DB access to its files. It is constant after Open.
@@ -127,7 +127,7 @@ type readCounters struct {
 // The caller should close iterators and snapshots first. An iterator that is still open remains
 // usable, and keeps the block cache and the open files alive until it is closed.
 func (db *DB) Close() error {
-	damageErr := db.replaceDamagedLogs()
+	damageErr := db.damage.replaceDamagedLogs()
 	if db.closed.Swap(true) {
 		return ErrClosed
 	}

@@ -64,8 +64,14 @@ func (t DroppedTail) Err() error {
 	return errorf(ErrCorruption, "corruption: %s at %#x: %s, and %d intact records follow", t.File, t.Offset, t.Reason, t.IntactRecords)
 }
 
-// dropTail records and logs that recovery ignores a torn tail. It does nothing if torn is nil.
-func (db *DB) dropTail(torn *record.TornError) {
+// droppedTails collects the tails that an open ignores, and leaves evidence of them on the disk.
+type droppedTails struct {
+	db   *DB
+	list []DroppedTail // constant after Open
+}
+
+// add records and logs that recovery ignores a torn tail. It does nothing if torn is nil.
+func (d *droppedTails) add(torn *record.TornError) {
 	if torn == nil {
 		return
 	}
@@ -73,23 +79,24 @@ func (db *DB) dropTail(torn *record.TornError) {
 		File: path.Base(torn.File), Offset: torn.Offset, Bytes: torn.End - torn.Offset, Reason: torn.Reason,
 		IntactRecords: torn.Intact, Unfinished: torn.Unfinished,
 	}
-	db.droppedTails = append(db.droppedTails, t)
-	db.log.Warn("ignoring a torn tail, which is normal after a crash",
+	d.list = append(d.list, t)
+	d.db.log.Warn("ignoring a torn tail, which is normal after a crash",
 		"file", t.File, "offset", t.Offset, "bytes", t.Bytes, "intact_records", t.IntactRecords, "reason", t.Reason)
 }
 
-// recordDroppedTails calls markDroppedTail if synced writes may be missing. It links each WAL
+// record calls mark if synced writes may be missing. It links each WAL
 // segment with intact records past its damage into the lost directory, as well as a backlog file
 // with dropped records. It must run before the manifest edit that makes those files obsolete.
 // kept may be nil.
-func (db *DB) recordDroppedTails(kept *keptWAL) error {
-	for i := range db.droppedTails {
-		t := &db.droppedTails[i]
+func (d *droppedTails) record(kept *keptWAL) error {
+	db := d.db
+	for i := range d.list {
+		t := &d.list[i]
 		if t.Unfinished {
 			continue
 		}
 		if t.File != filename.Base(filename.Backlog, 0) {
-			if err := db.markDroppedTail(); err != nil {
+			if err := d.mark(); err != nil {
 				return err
 			}
 			if t.IntactRecords == 0 {
@@ -99,7 +106,7 @@ func (db *DB) recordDroppedTails(kept *keptWAL) error {
 		var name string
 		var err error
 		if kept != nil && kept.has(t.File) { // the truncation would also affect a link
-			name, err = db.addToLost(t.File, func(to string) error { return db.copyTail(t, to) })
+			name, err = db.addToLost(t.File, func(to string) error { return d.copyTail(t, to) })
 		} else {
 			name, err = db.linkIntoLost(t.File)
 		}
@@ -112,9 +119,10 @@ func (db *DB) recordDroppedTails(kept *keptWAL) error {
 	return nil
 }
 
-// markDroppedTail durably creates CAMBIUM-DROPPED-TAIL. The file is empty, so that it fits on a
+// mark durably creates CAMBIUM-DROPPED-TAIL. The file is empty, so that it fits on a
 // full disk.
-func (db *DB) markDroppedTail() error {
+func (d *droppedTails) mark() error {
+	db := d.db
 	f, err := db.reserve.Create(filename.Path(db.dir, filename.DroppedTail, 0), vfs.Buffered)
 	if err == nil {
 		err = errors.Join(f.Sync(), f.Close())
@@ -129,7 +137,8 @@ func (db *DB) markDroppedTail() error {
 }
 
 // copyTail copies the log blocks that hold t to a new file, and syncs it.
-func (db *DB) copyTail(t *DroppedTail, to string) error {
+func (d *droppedTails) copyTail(t *DroppedTail, to string) error {
+	db := d.db
 	in, err := db.fs.Open(path.Join(db.dir, t.File), vfs.Buffered)
 	if err != nil {
 		return err

@@ -54,7 +54,7 @@ func (f *Family) rebuildGarbageMap() {
 			db.log.Warn("tables and manifest disagree on the live values in these blob files; not punching holes in them", "files", mismatched)
 		}
 	case db.ctx.Err() == nil:
-		db.reportCorruption(err)
+		db.damage.reportCorruption(err)
 		db.log.Warn("cannot rebuild the map of dead blob records", "err", err)
 	}
 }

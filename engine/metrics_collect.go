@@ -25,7 +25,7 @@ func (db *DB) Metrics() Metrics {
 	}
 	defer states.unref()
 	m.VisibleSeq = db.visibleSeq.Load()
-	m.DroppedTails = slices.Clone(db.droppedTails)
+	m.DroppedTails = slices.Clone(db.tails.list)
 	m.Levels = make([]LevelMetrics, manifest.NumLevels)
 	var debt int64
 	for _, rs := range states {

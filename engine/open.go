@@ -132,6 +132,8 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.load = loadMonitor{db: db, limiter: pacing.NewRateLimiter(time.Now())}
 	db.reclaimer = newReclaimer(db)
 	db.catchUp.db = db
+	db.damage.db = db
+	db.tails.db = db
 	db.walSpace.db = db
 	db.queue.db = db
 	db.stall.db = db
@@ -290,7 +292,7 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	}
 	db.writeLockNote()
 	db.cumulativeStats.start()
-	if err := db.recordDroppedTails(kept); err != nil {
+	if err := db.tails.record(kept); err != nil {
 		return err
 	}
 	if db.opts.AcceptForeignMerges && db.optionsFiles.stored.Own { // the new file records the acceptance

@@ -50,7 +50,7 @@ func (db *DB) openTables() error {
 		return damage[0]
 	}
 	for _, err := range damage {
-		db.reportCorruption(err)
+		db.damage.reportCorruption(err)
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()

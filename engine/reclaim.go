@@ -228,7 +228,7 @@ func (f *Family) surveyGarbage(ctx context.Context, budget *int, seed uint64) (d
 	if err == nil && env.Budget > 0 {
 		s.last = inputs
 	}
-	if err != nil && !db.reportCorruption(classify(err)) && !s.failed && ctx.Err() == nil {
+	if err != nil && !db.damage.reportCorruption(classify(err)) && !s.failed && ctx.Err() == nil {
 		db.log.Warn("cannot estimate the garbage in tables; retrying", "family", f.meta.Name, "err", err)
 	}
 	s.failed = err != nil

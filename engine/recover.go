@@ -60,7 +60,7 @@ type replayedSegment struct {
 
 func (r *walReplayer) run(names []string) error {
 	r.mem = &memtableGroup{}
-	r.db.dropTail(r.db.set.TornTail())
+	r.db.tails.add(r.db.set.TornTail())
 	r.lastSeq = r.db.set.LastSeq()
 	r.lastSeqByLog = map[uint64]uint64{}
 	r.adapter = batchAdapter{db: r.db, writable: !r.db.readOnly}
@@ -183,16 +183,16 @@ func (db *DB) replayTarget(g *memtableGroup, family uint32, log uint64) (*memTab
 // trialReplay replays the WAL and discards the writes. It returns the tails that a real replay
 // would drop, or the error that it would meet.
 func (db *DB) trialReplay(names []string, closed sidecar.CloseRecord) ([]DroppedTail, error) {
-	earlier := db.droppedTails
-	db.droppedTails = nil
-	defer func() { db.droppedTails = earlier }()
+	earlier := db.tails.list
+	db.tails.list = nil
+	defer func() { db.tails.list = earlier }()
 	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
 		g.Unref()
 		return nil
 	}}
 	err := r.run(names)
 	r.mem.Unref()
-	return db.droppedTails, err
+	return db.tails.list, err
 }
 
 // replayIntoMemory replays the whole WAL into the database's memtables.
@@ -222,7 +222,7 @@ func (r *walReplayer) replayLog(num uint64) error {
 			return err
 		}
 		if overtaken := torn.Offset > start && torn.Intact > 0; !first && !overtaken {
-			r.db.dropTail(torn)
+			r.db.tails.add(torn)
 			r.torn = err
 			return nil
 		}

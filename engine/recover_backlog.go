@@ -83,6 +83,6 @@ func (db *DB) dropBacklog(records []wal.BacklogRecord, reason string) {
 	for _, rec := range records {
 		t.Bytes += int64(len(rec.Data))
 	}
-	db.droppedTails = append(db.droppedTails, t)
+	db.tails.list = append(db.tails.list, t)
 	db.log.Warn("ignoring unsynced writes", "file", t.File, "records", len(records), "reason", reason)
 }

@@ -46,7 +46,7 @@ func (k *keptWAL) has(name string) bool {
 func (db *DB) openWithoutFlush(dir *dbdir.Listing, closed sidecar.CloseRecord, flushErr error) error {
 	db.reserve.Resize(diskspace.BaseReserveBytes, diskspace.Unlimited) // takes back the space of the discarded tables
 	db.reserve.LowSpace.Store(true)
-	db.droppedTails = nil // the replay finds them again
+	db.tails.list = nil // the replay finds them again
 	r, err := db.replayIntoMemory(dir.Names, closed)
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ func (r *onlineRepairer) run() error {
 			_ = v.file.Close() // it was only read
 		}
 	}()
-	if err := errors.Join(r.db.recoverManifestWrite(), r.db.replaceDamagedLogs(), r.collectDamage()); err != nil {
+	if err := errors.Join(r.db.recoverManifestWrite(), r.db.damage.replaceDamagedLogs(), r.collectDamage()); err != nil {
 		return err
 	}
 	for more := true; more; {

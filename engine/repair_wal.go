@@ -179,7 +179,7 @@ func (w *walSalvager) readSegment(num uint64) error {
 			w.gap = cmp.Or(w.gap, name)
 		}
 		if err == io.EOF && skipped && !w.r.opts.DryRun {
-			return db.markDroppedTail()
+			return db.tails.mark()
 		}
 		if err == io.EOF {
 			return nil

@@ -135,7 +135,7 @@ func (v *verifier) problem(name string, err error) {
 	if !v.failed[name] {
 		v.failed[name] = true
 		v.report.Problems = append(v.report.Problems, classify(err))
-		v.db.reportCorruption(err)
+		v.db.damage.reportCorruption(err)
 	}
 }
 
