@@ -45,9 +45,9 @@ func (db *DB) partitionSize(metadata int64) int {
 // inputs are the tables that the blocks replace. If the cache is full and has had no hit since the
 // call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
-// With AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
-// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush. At other times,
-// that option lets the blocks of a small family evict others.
+// With AdaptiveCachePrepopulation it skips the block if the database is busy and serves no Get.
+// Faulting in new cache memory costs about as much CPU as the rest of a flush. At other times, that
+// option lets the blocks of a small family evict others.
 func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
 	db := f.db
 	adaptive := private.Of(&db.opts).AdaptiveCachePrepopulation

@@ -84,10 +84,9 @@ func (d *droppedTails) add(torn *record.TornError) {
 		"file", t.File, "offset", t.Offset, "bytes", t.Bytes, "intact_records", t.IntactRecords, "reason", t.Reason)
 }
 
-// record calls mark if synced writes may be missing. It links each WAL
-// segment with intact records past its damage into the lost directory, as well as a backlog file
-// with dropped records. It must run before the manifest edit that makes those files obsolete.
-// kept may be nil.
+// record calls mark if synced writes may be missing. It links each WAL segment with intact records
+// past its damage into the lost directory, as well as a backlog file with dropped records. It must
+// run before the manifest edit that makes those files obsolete. kept may be nil.
 func (d *droppedTails) record(kept *keptWAL) error {
 	db := d.db
 	for i := range d.list {
@@ -119,8 +118,7 @@ func (d *droppedTails) record(kept *keptWAL) error {
 	return nil
 }
 
-// mark durably creates CAMBIUM-DROPPED-TAIL. The file is empty, so that it fits on a
-// full disk.
+// mark durably creates CAMBIUM-DROPPED-TAIL. The file is empty, so that it fits on a full disk.
 func (d *droppedTails) mark() error {
 	db := d.db
 	f, err := db.reserve.Create(filename.Path(db.dir, filename.DroppedTail, 0), vfs.Buffered)

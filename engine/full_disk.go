@@ -32,7 +32,7 @@ func (k *spaceKeeper) Usage() (_ diskspace.Usage, open bool) {
 		}
 	}
 	if log := db.currentWAL(); log != nil {
-		u.WalBacklog = log.Metrics().Backlog
+		u.WALBacklog = log.Metrics().Backlog
 	}
 	return u, true
 }

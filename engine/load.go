@@ -26,8 +26,7 @@ type loadMonitor struct {
 	recentGets atomic.Bool         // gets grew between the last two samples
 }
 
-// sample measures the load and updates the rate limiter, at most once per
-// pacing.SampleInterval.
+// sample measures the load and updates the rate limiter, at most once per pacing.SampleInterval.
 func (m *loadMonitor) sample() {
 	db := m.db
 	now := time.Now()

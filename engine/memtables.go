@@ -82,7 +82,7 @@ type memtableGroup struct {
 	logNum  uint64 // first WAL segment that contains its writes
 	lastSeq uint64 // last sequence number; set when the group becomes immutable
 
-	walExcess   atomic.Int64 // see measureWALExcess
+	walExcess   atomic.Int64 // see walSpace.measureExcess
 	flushAtOnce bool         // its flush does not wait for more groups
 }
 

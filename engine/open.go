@@ -373,7 +373,7 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		MaxBacklog:   db.pool.WalBacklog,
+		MaxBacklog:   db.pool.WALBacklog,
 		BacklogPath:  filename.Path(db.dir, filename.Backlog, 0),
 		BacklogFS:    db.fs, // without the reserve, whose files may be sparse
 		LowSpace:     db.reserve.LowSpace.Load,

@@ -200,8 +200,8 @@ func (s *stallTracker) allowedRate(n int64) (limit float64, cause string, err er
 	return limit, cause, err
 }
 
-// writeController measures the backlog of flushes and compactions. The column family with
-// the largest backlog counts.
+// writeController measures the backlog of flushes and compactions. The column family with the
+// largest backlog counts.
 func (s *stallTracker) writeController(groups memtableGroups) pacing.WriteController {
 	db := s.db
 	size := float64(db.budget.memtable)

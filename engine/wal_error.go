@@ -42,10 +42,9 @@ func (h *walErrorHandler) handle(err error) {
 	go h.resumeLoop(h.done)
 }
 
-// check calls handle if the current WAL has failed. The WAL calls it on any
-// failure, including one in the background. Writes that were acknowledged before their sync then
-// become durable even if no other write follows. A call from a WAL that has since been replaced is
-// harmless.
+// check calls handle if the current WAL has failed. The WAL calls it on any failure, including one
+// in the background. Writes that were acknowledged before their sync then become durable even if no
+// other write follows. A call from a WAL that has since been replaced is harmless.
 func (h *walErrorHandler) check() {
 	if log := h.db.currentWAL(); log != nil && log.Err() != nil {
 		h.handle(log.Err())

@@ -40,9 +40,9 @@ type walSpace struct {
 	history walHistory // only maintenanceLoop uses it
 }
 
-// measureExcess records the bytes of the current segment beyond its limit. The limit is twice
-// the size of its memtables, and up to four times in a large database, where early flushes cause
-// more compaction. The caller must hold queue.stageMu.
+// measureExcess records the bytes of the current segment beyond its limit. The limit is twice the
+// size of its memtables, and up to four times in a large database, where early flushes cause more
+// compaction. The caller must hold queue.stageMu.
 func (w *walSpace) measureExcess() {
 	db := w.db
 	limit := 2 * db.mem.Bytes()

@@ -100,7 +100,7 @@ type Usage struct {
 	Garbage    int64 // the part of files.stored that is known to be reclaimable
 	Families   int
 	Memtables  int64 // bytes
-	WalBacklog int64 // bytes that the WAL has yet to write
+	WALBacklog int64 // bytes that the WAL has yet to write
 }
 
 // needs returns the needs of a database on a disk with the given free space.
@@ -165,7 +165,7 @@ func (s *Accountant) Measure(n int64, shrink bool) (available int64, after Needs
 	if !open {
 		return Unlimited, after
 	}
-	backlog := admitted + usage.WalBacklog
+	backlog := admitted + usage.WALBacklog
 	free := r.FreeBytes()
 	if free == Unlimited {
 		r.writeBudget.Store(minGrowthBytes)

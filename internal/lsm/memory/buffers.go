@@ -46,9 +46,9 @@ func (p *Member) BufferBytes(divisor int64) int {
 // WriteBuffer returns the size of the writes to tables and blob files.
 func (p *Member) WriteBuffer() int { return p.BufferBytes(32) }
 
-// WalBacklog returns the bytes of records that may wait for the device of this database's WAL. A
+// WALBacklog returns the bytes of records that may wait for the device of this database's WAL. A
 // database that keeps writing may use the part of the idle ones, up to steadyWALBacklog.
-func (p *Member) WalBacklog() int64 {
+func (p *Member) WALBacklog() int64 {
 	total := max(1<<20, p.Budget/64)
 	bytes := max(minWALBacklog, total/max(1, p.Databases.Load()))
 	if p.writing.Load() == 1 {
@@ -63,7 +63,7 @@ func (p *Member) ChargeWAL(seq uint64) {
 	var bytes, writing int64
 	if seq != p.walSeq && p.Databases.Load() > 1 {
 		// The records are in memory and in the backlog file.
-		bytes = 2*p.WalBacklog() + walOverheadBytes
+		bytes = 2*p.WALBacklog() + walOverheadBytes
 		writing = 1
 	}
 	p.writers.Add(writing - p.writing.Swap(writing))

@@ -14,12 +14,12 @@ func TestWALBacklogFollowsWriters(t *testing.T) {
 		members[i].Pool = pool
 		members[i].ChargeWAL(1)
 	}
-	require.EqualValues(t, minWALBacklog, members[0].WalBacklog())
+	require.EqualValues(t, minWALBacklog, members[0].WALBacklog())
 	require.Positive(t, pool.ChargedBytes())
 	for i := range members {
 		members[i].ChargeWAL(1)
 	}
 	members[0].ChargeWAL(2)
-	require.EqualValues(t, steadyWALBacklog, members[0].WalBacklog())
+	require.EqualValues(t, steadyWALBacklog, members[0].WALBacklog())
 	require.Zero(t, pool.ChargedBytes())
 }

@@ -30,9 +30,9 @@ func DutyCycle(writes, rate, backlog float64) float64 {
 	return min(1, max(MinDutyCycle, 2*writes/rate)/max(MinDutyCycle, 1-backlog))
 }
 
-// pacer holds one flush or compaction to a duty cycle by pausing it. It is the compaction.Limiter
+// Pacer holds one flush or compaction to a duty cycle by pausing it. It is the compaction.Limiter
 // of a flush, which has no limit on bytes.
-type pacer struct {
+type Pacer struct {
 	task  *Task
 	share func() float64 // returns the present duty cycle
 
@@ -41,14 +41,14 @@ type pacer struct {
 }
 
 // NewPacer returns a pacer that lets t run for the fraction share() of the time.
-func NewPacer(t *Task, share func() float64) *pacer {
-	return &pacer{task: t, share: share, last: time.Now()}
+func NewPacer(t *Task, share func() float64) *Pacer {
+	return &Pacer{task: t, share: share, last: time.Now()}
 }
 
 // Wait sleeps long enough that the work since the last pause makes up the fraction share() of the
 // elapsed time, but at most maxPause. It defers pauses shorter than TimerGranularity until they add
 // up. It returns early with an error if ctx is done.
-func (p *pacer) Wait(ctx context.Context, _ int) error {
+func (p *Pacer) Wait(ctx context.Context, _ int) error {
 	s := p.share()
 	p.mu.Lock()
 	d := min(maxPause, time.Duration(float64(time.Since(p.last))*(1-s)/s))
@@ -61,7 +61,7 @@ func (p *pacer) Wait(ctx context.Context, _ int) error {
 	return Sleep(ctx, d)
 }
 
-func (p *pacer) restart() {
+func (p *Pacer) restart() {
 	p.mu.Lock()
 	p.last = time.Now()
 	p.mu.Unlock()

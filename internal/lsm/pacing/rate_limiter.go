@@ -138,7 +138,7 @@ func (l *RateLimiter) addL0Waiters(n int) {
 // compactionLimiter is the compaction.Limiter of one compaction. It applies both the duty cycle and
 // the shared rate limit.
 type compactionLimiter struct {
-	pacer      *pacer
+	pacer      *Pacer
 	shared     *RateLimiter
 	sampleLoad func()
 	fromL0     bool // the compaction has L0 inputs
@@ -146,7 +146,7 @@ type compactionLimiter struct {
 
 // ForCompaction returns the limiter for one run of plan. Before it takes tokens, it calls
 // sampleLoad, which must call Sample if that is due.
-func (l *RateLimiter) ForCompaction(plan *compaction.Plan, p *pacer, sampleLoad func()) compaction.Limiter {
+func (l *RateLimiter) ForCompaction(plan *compaction.Plan, p *Pacer, sampleLoad func()) compaction.Limiter {
 	return &compactionLimiter{pacer: p, shared: l, sampleLoad: sampleLoad, fromL0: plan.Inputs[0].Level == 0}
 }
 
