@@ -8,7 +8,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
-	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -50,7 +49,7 @@ func (db *DB) partitionSize(metadata int64) int {
 // option lets the blocks of a small family evict others.
 func (f *Family) cachePrepopulator(version *manifest.Version, inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
 	db := f.db
-	adaptive := private.Of(&db.opts).AdaptiveCachePrepopulation
+	adaptive := db.opts.nodeOptions().AdaptiveCachePrepopulation
 	isSmall := adaptive && db.isSmallFamily(version)
 	var replaced []*manifest.Table
 	for _, in := range inputs {

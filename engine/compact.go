@@ -11,7 +11,6 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
-	"github.com/cambiumdb/cambium/internal/lsm/private"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -301,7 +300,7 @@ func (o *Options) tableOptions(s *familySettings, level, last int) sstable.Write
 		Compression:         compression,
 		AdaptiveCompression: s.compression == DefaultCompression && compression == block.Zstd,
 		BitsPerKey:          filterBitsPerKey,
-		ListKeys:            private.Of(o).ListL0Keys && level == 0,
+		ListKeys:            o.nodeOptions().ListL0Keys && level == 0,
 		Prefix:              s.prefix,
 		MergeOperator:       operatorName(s.mergeText),
 		CreationTime:        uint64(time.Now().Unix()),

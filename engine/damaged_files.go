@@ -16,7 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
-	"github.com/cambiumdb/cambium/internal/lsm/private"
 )
 
 // Damaged files.
@@ -287,7 +286,7 @@ func (f *Family) awaitsRepair(version *manifest.Version) bool {
 	d := &f.db.damage
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	grace := private.Of(&f.db.opts).RepairGrace
+	grace := f.db.opts.nodeOptions().RepairGrace
 	recent := func(t *manifest.Table) bool { return time.Since(d.files[t.Num].found) < grace }
 	return slices.ContainsFunc(d.set().Tables(version), recent) && f.settings.compaction.runLimits().Backlog(version, 1) == 0
 }

@@ -262,6 +262,9 @@ type Options struct {
 // privateOptions lets Options embed the holder under an unexported name.
 type privateOptions = private.Holder
 
+// nodeOptions returns the options that only the cluster's node sets.
+func (o *Options) nodeOptions() *private.Options { return private.Of(&o.privateOptions) }
+
 // WriteOptions configures one write. A nil *WriteOptions selects the database's sync policy and no
 // TTL.
 type WriteOptions struct {
