@@ -117,7 +117,8 @@ func (s *State) byPolicy() choice {
 	if c.plan == nil || !isLeveled {
 		return c
 	}
-	if c = l.reviseL0(s, c.plan); c.plan != nil {
+	c = l.reviseL0(s, c.plan)
+	if c.plan != nil {
 		return c
 	}
 	if plan := s.Garbage.Pick(s.Version, s.Busy); plan != nil {

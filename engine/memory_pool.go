@@ -39,7 +39,8 @@ func (db *DB) joinPool() *cache.Cache {
 // reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
 // if they are outgrowing their reservation. It does not wait for the evictions.
 func (db *DB) reserveMemtables(groups memtableGroups) {
-	if resize := db.pool.ReportMemtables(groups.bytes()); resize != nil && db.scheduler.beginWork() {
+	resize := db.pool.ReportMemtables(groups.bytes())
+	if resize != nil && db.scheduler.beginWork() {
 		go func() {
 			defer db.scheduler.workers.Done()
 			resize()

@@ -2,7 +2,8 @@ package block
 
 import "encoding/binary"
 
-// hashIndexBit is set in a block's footer if the block has a hash index. Only RocksDB writes one.
+// hashIndexBit is set in a block's footer if the block has a hash index. RocksDB can write one, and
+// so could release 0.3.0.
 const hashIndexBit = 1 << 31
 
 // These are the parameters of a data block's hash index

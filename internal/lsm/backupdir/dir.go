@@ -143,7 +143,7 @@ func Open(fsys vfs.FS, dir string, create bool) (*Dir, error) {
 	return d, nil
 }
 
-// list fills in d.ids. It returns ErrInvalidArgument if the directory has another purpose.
+// list fills in d.IDs. It returns ErrInvalidArgument if the directory has another purpose.
 func (d *Dir) list() error {
 	names, err := d.FS.List(d.dir)
 	if err != nil {

@@ -5,7 +5,7 @@
 // ReserveFS), and compares the available space, which is the reserve plus the free space, with
 // three thresholds (see Needs):
 //
-//  1. needs.put: a put that would go below it waits for a flush, which frees the WAL, and for a
+//  1. Needs.Put: a put that would go below it waits for a flush, which frees the WAL, and for a
 //     purge (see compaction.Purge). If they free too little, the put is rejected. Deletes continue.
 //  2. needs.purge: below it, the largest table could no longer be rewritten. The delete that
 //     reaches this threshold waits in the same way, but then continues, unless strandsGarbage
@@ -45,7 +45,7 @@ const (
 	// deleteBytes is the space for deletes between two purges.
 	deleteBytes = 256 << 10
 	// minGrowthBytes is the minimum by which an active database enlarges the reserve beyond
-	// needs.put, so that not every put has to resize the file.
+	// Needs.Put, so that not every put has to resize the file.
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
@@ -97,7 +97,7 @@ func (n Needs) onlyDeletesFit(available, deletes int64) bool {
 // Usage describes the data of a database.
 type Usage struct {
 	Files      TreeSizes
-	Garbage    int64 // the part of files.stored that is known to be reclaimable
+	Garbage    int64 // the part of Files.Stored that is known to be reclaimable
 	Families   int
 	Memtables  int64 // bytes
 	WALBacklog int64 // bytes that the WAL has yet to write
@@ -118,7 +118,7 @@ func (u Usage) needs(free int64) Needs {
 // WithMargin allows for outputs that are larger than their inputs.
 func WithMargin(bytes int64) int64 { return bytes + bytes/8 }
 
-// User is the database whose space a Accountant accounts for.
+// User is the database whose space an Accountant accounts for.
 type User interface {
 	// Usage returns false once the database is closing.
 	Usage() (_ Usage, open bool)
@@ -142,7 +142,7 @@ type Accountant struct {
 
 	compactionBudget  atomic.Int64 // bytes that compactions may write, or unlimited
 	fileLimit         atomic.Int64 // size that new files should not exceed; 0 if there is no limit
-	NearlyFull        atomic.Bool  // the available space is near or below needs.put
+	NearlyFull        atomic.Bool  // the available space is near or below Needs.Put
 	CompactionBlocked atomic.Bool  // a compaction is due, but does not fit
 	claimed           atomic.Int64 // the part of compactionBudget that running compactions may use
 	unwritten         atomic.Int64 // the part of claimed that they have not written yet
@@ -280,7 +280,7 @@ func (s *Accountant) makeSpace(ctx context.Context, n int64, rep []byte) (err er
 	if s.admitIf(n, enough) {
 		return nil
 	}
-	// Deletes also wait for needs.put. If they resumed as soon as any space was free, they would
+	// Deletes also wait for Needs.Put. If they resumed as soon as any space was free, they would
 	// use up the space that the purge needs for its next table.
 	busy := func() bool {
 		return s.User.StartPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || s.User.RemovingFiles()

@@ -41,7 +41,7 @@ import (
 //     blob reader is only a few words, and is never evicted.
 type Cache struct {
 	Files    *filecache.Cache
-	FS       vfs.FS // files, bound to dir
+	FS       vfs.FS // Files, bound to Dir
 	Dir      string
 	Blocks   *cache.Cache
 	Counters sstable.Counters
