@@ -62,6 +62,9 @@ func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) 
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
+	if !state.AcceptsCollections { // the import of a collection would fail after the restore has begun
+		return Restored{}, fmt.Errorf("restore %s: the cluster is at version 13: first run kvctl cluster finalize-upgrade", m.ID)
+	}
 	result := Restored{Info: m.Info}
 	if result.Lost, err = r.inspect(ctx, state); err != nil {
 		effect := "the cluster is unchanged"
