@@ -51,7 +51,8 @@ func parseVersionFile(text string) (v uint32, checked bool) {
 
 // CheckDirectory returns an error that matches version.ErrIncompatible if this release cannot use
 // the node directory dir, whose topology is cached at cachePath. It modifies nothing. The cached
-// topology has a version too, which is used if the file is missing or damaged.
+// topology has a version too, which is used if the file is missing or damaged. It also overrides a
+// plain number, in which damage does not show.
 func CheckDirectory(dir, cachePath string) (*VersionFile, error) {
 	path := filepath.Join(dir, "VERSION")
 	b, err := os.ReadFile(path)
