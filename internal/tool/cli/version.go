@@ -9,10 +9,10 @@ import (
 
 // defaultVersion is the version of a binary for which the go command recorded no release tag.
 // make release sets it with the linker's -X flag.
-var defaultVersion = "0.3.0-dev"
+var defaultVersion = "0.4.0-dev"
 
 // Version returns the text that --version prints, for example "0.2.0 (go1.26.8)" or
-// "0.3.0-dev (revision 0552403c1f2e, modified, go1.26.8)".
+// "0.4.0-dev (revision 0552403c1f2e, modified, go1.26.8)".
 func Version() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
