@@ -268,3 +268,37 @@ L2 f#50..f#49 h#48..h#47 j#46..m)#45 q#44..q#43`)
 	require.Equal(t, "cdefhjklq", keys(plan(1, Input{1, l[1][:1]})), "a neighbor that shares a user key with an input must count")
 	require.Equal(t, "", keys(plan(2, Input{2, l[2][1:2]})), "neighbors that share no user key with an input must not count")
 }
+
+// The tree has an expired table and a due L0 compaction, and each case changes the other facts.
+func TestPickOrder(t *testing.T) {
+	v := parseVersion(t, `
+		L0 a#9..c#9 a#8..c#8 a#7..c#7 a#6..c#6 a#5..c#5
+		L6 a#1..c#1 x#2..z#2{dels=0/1,expiry=5..10/1}`)
+	const none, expired, l0 = "none", "expired", "L0"
+	for name, c := range map[string]struct {
+		state     State
+		want      string
+		postponed bool
+	}{
+		"a drop is cheapest":              {state: State{NowMillis: 10}, want: expired},
+		"a repair delays everything":      {state: State{NowMillis: 10, AwaitsRepair: true}, want: none, postponed: true},
+		"a backfill needs expired keys":   {state: State{NowMillis: 10, Backfilling: true}, want: l0},
+		"a drop precedes a manual run":    {state: State{NowMillis: 10, LeaveToManual: true}, want: expired},
+		"the policy yields to manual run": {state: State{LeaveToManual: true}, want: none},
+		"the policy is next":              {want: l0},
+		"bulk writes collect L0 tables":   {state: State{BulkWrites: true}, want: none, postponed: true},
+	} {
+		s := c.state
+		s.Version = v
+		s.Policy = NewLeveled(s.Options)
+		plan, postponed := Pick(s)
+		got := none
+		if plan != nil && plan.Inputs[0].Level == 0 {
+			got = l0
+		} else if plan != nil {
+			got = plan.Reason
+		}
+		require.Equal(t, c.want, got, name)
+		require.Equal(t, c.postponed, postponed, name)
+	}
+}
