@@ -67,8 +67,8 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 			kp.noCommit = list[0].Request.Decided
 		}
 	}
-	down := kp.c.downMask(kp.group.Replicas)
-	enough := down == 0 || kp.group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
+	down := kp.c.skipMask(&kp.group)
+	enough := down == 0 || hasQuorumWithout(&kp.group, down)
 	var held uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {

@@ -64,6 +64,8 @@ type node struct {
 	refuses      error // if set, the reply to every request
 	delayResults bool  // queue the results of forwarded operations in held
 	held         []func()
+	diskHangs    bool          // answer no Paxos request except a ping
+	pausedUntil  time.Duration // answer Paxos requests only from this time on
 }
 
 type event struct {
@@ -310,9 +312,16 @@ func (n *node) StartStep(deadline time.Time, to uint64, key, request []byte, don
 }
 
 func (n *node) step(key, request []byte, answer func([]byte, error)) {
+	if pause := n.pausedUntil - n.s.now; pause > 0 {
+		n.do(n.life, pause, func() { n.step(key, request, answer) })
+		return
+	}
 	r, err := register.DecodeRequest(request)
 	require.NoError(n.s.t, err)
 	n.s.kinds[r.Kind]++
+	if n.diskHangs && r.Kind != register.Ping {
+		return
+	}
 	if n.refuses != nil {
 		answer(nil, n.refuses)
 		return

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
@@ -203,6 +204,24 @@ func TestPollingDoesNotBlockWrites(t *testing.T) {
 	release, _ := first.begin("k", casOp("held", "free"))
 	s.run(maxTurn + 50*time.Millisecond)
 	require.True(t, release.done && acquired)
+}
+
+// An owner whose disk hangs is only suspect, because it answers pings. A brief silence of another
+// owner must not make an operation depend on it.
+func TestPauseBesideHungDisk(t *testing.T) {
+	s := newDefaultCluster(t, 1, 3)
+	owners := s.owners("k")
+	proposer, paused, hung := owners[0], owners[1], owners[2]
+	hung.diskHangs = true
+	proposer.peerStatus[hung.id] = core.Suspect
+	paused.pausedUntil = s.now + time.Second
+
+	during, _ := proposer.begin("k", putOp("a"))
+	s.await(proposer.c.Peers.Get(paused.id).Silent)
+	after, _ := proposer.begin("k", putOp("b"))
+	s.await(func() bool { return during.done && after.done })
+	require.NoError(t, during.err)
+	require.NoError(t, after.err)
 }
 
 // slowestFailover cuts off each owner in each way, at a random moment of a stream of writes and

@@ -207,7 +207,7 @@ func (c *Coordinator) groupOf(token ring.Token) register.Group {
 func (o *linearizableOp) route() {
 	group := o.c.groupOf(o.token)
 	avoid := o.c.avoidMask(&group)
-	if avoid != 0 && !group.Quorum(func(i int) bool { return avoid&(1<<i) == 0 }) {
+	if avoid != 0 && !hasQuorumWithout(&group, avoid) {
 		o.probeOwners(&group, avoid)
 		return
 	}
@@ -259,7 +259,7 @@ func (o *linearizableOp) probeOwners(group *register.Group, down uint64) {
 				}
 			}
 			left := down
-			enough := group.Quorum(func(i int) bool { return left&(1<<i) == 0 })
+			enough := hasQuorumWithout(group, left)
 			decided := !over && (enough || open == 0)
 			over = over || decided
 			mu.Unlock()

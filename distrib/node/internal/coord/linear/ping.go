@@ -5,7 +5,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
-	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
@@ -40,42 +39,62 @@ func (c *Coordinator) ping(node uint64) {
 	})
 }
 
-// downMask returns a bitmask of the replicas to avoid. These are the replicas that are marked down,
-// and also the silent ones if a quorum remains without them. Silence alone thus never fails an
-// operation. downMask pings the silent replicas, so that their recovery is noticed.
-func (c *Coordinator) downMask(replicas []ring.Replica) (down uint64) {
-	var silent uint64
-	for i, s := range replicas {
+// healthMasks returns bitmasks of the replicas that are marked down, silent and suspect. This node
+// is suspect if its store is slow. healthMasks pings the silent replicas, so that their recovery is
+// noticed.
+func (c *Coordinator) healthMasks(group *register.Group) (down, silent, suspect uint64) {
+	for i, s := range group.Replicas {
+		liveness := c.Liveness(s.Node)
 		switch {
-		case c.Liveness(s.Node) == core.Down:
+		case liveness == core.Down:
 			down |= 1 << i
 		case c.Peers.Get(s.Node).Silent():
 			silent |= 1 << i
 			c.ping(s.Node)
 		}
+		if liveness == core.Suspect || (s.Node == c.Self && c.opts.Slow != nil && c.opts.Slow()) {
+			suspect |= 1 << i
+		}
 	}
-	group := register.Group{Replicas: replicas}
-	if silent != 0 && group.Quorum(func(i int) bool { return (down|silent)&(1<<i) == 0 }) {
+	return down, silent, suspect
+}
+
+func hasQuorumWithout(group *register.Group, mask uint64) bool {
+	return group.Quorum(func(i int) bool { return mask&(1<<i) == 0 })
+}
+
+// widen returns mask and more together if a quorum remains without them, and otherwise mask.
+func widen(group *register.Group, mask, more uint64) uint64 {
+	if more != 0 && hasQuorumWithout(group, mask|more) {
+		return mask | more
+	}
+	return mask
+}
+
+// downMask returns a bitmask of the replicas that cannot serve an operation. These are the replicas
+// that are marked down, and also the silent ones if a quorum remains without them.
+func (c *Coordinator) downMask(group *register.Group) uint64 {
+	down, silent, _ := c.healthMasks(group)
+	return widen(group, down, silent)
+}
+
+// skipMask returns a bitmask of the replicas that a round does not wait for. It is like downMask,
+// but the remaining quorum must not need a suspect replica, whose disk may hang. Silence alone thus
+// never fails an operation.
+func (c *Coordinator) skipMask(group *register.Group) uint64 {
+	down, silent, suspect := c.healthMasks(group)
+	if silent != 0 && hasQuorumWithout(group, down|silent|suspect) {
 		return down | silent
 	}
 	return down
 }
 
-// avoidMask is like downMask, but adds the suspect replicas if a quorum remains without them. That
-// includes this node if its store is slow. Such a replica should not propose, and a round should
-// not depend on it. It still gets requests, because another replica may refuse them.
+// avoidMask is like downMask, but adds the suspect replicas if a quorum remains without them. Such
+// a replica should not propose, and a round should not depend on it. It still gets requests,
+// because another replica may refuse them.
 func (c *Coordinator) avoidMask(group *register.Group) uint64 {
-	down := c.downMask(group.Replicas)
-	avoid := down
-	for i, s := range group.Replicas {
-		if c.Liveness(s.Node) == core.Suspect || (s.Node == c.Self && c.opts.Slow != nil && c.opts.Slow()) {
-			avoid |= 1 << i
-		}
-	}
-	if avoid != down && group.Quorum(func(i int) bool { return avoid&(1<<i) == 0 }) {
-		return avoid
-	}
-	return down
+	down, silent, suspect := c.healthMasks(group)
+	return widen(group, widen(group, down, silent), suspect)
 }
 
 // avoids reports whether node is a replica in avoidMask.
@@ -85,12 +104,13 @@ func (c *Coordinator) avoids(group *register.Group, node uint64) bool {
 }
 
 // shouldAbandon pings node, whose reply is overdue, and reports whether to continue without it.
-func (c *Coordinator) shouldAbandon(group *register.Group, node uint64) bool {
+// dispensable is downMask or skipMask.
+func (c *Coordinator) shouldAbandon(group *register.Group, node uint64, dispensable func(*register.Group) uint64) bool {
 	c.ping(node)
 	i := group.Index(node)
 	if !c.Peers.Get(node).Silent() {
 		return false
 	}
-	down := c.downMask(group.Replicas)
-	return i < 0 || (down&(1<<i) != 0 && group.Quorum(func(i int) bool { return down&(1<<i) == 0 }))
+	mask := dispensable(group)
+	return i < 0 || (mask&(1<<i) != 0 && hasQuorumWithout(group, mask))
 }

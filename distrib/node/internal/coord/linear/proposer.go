@@ -183,7 +183,7 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 	missing := kp.planCalls(w, f.Sends)
 	if b := f.Preempted; b != nil {
 		kp.preemptedBy, kp.retryAt = b.By, kp.c.Clock.Now().Add(kp.backoff(b))
-		if i := kp.index(b.By.Node); i >= 0 && kp.c.downMask(kp.group.Replicas)&(1<<i) != 0 {
+		if i := kp.index(b.By.Node); i >= 0 && kp.c.downMask(&kp.group)&(1<<i) != 0 {
 			kp.c.detours.begin(b.By.Node, kp.c.Clock.Now())
 		}
 	}
@@ -421,7 +421,7 @@ func (kp *keyProposer) takeRetryToken(call *paxosCall, now time.Time) bool {
 // have been asked for a large value.
 func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool) {
 	call.checkAt = now.Add(kp.c.pingInterval(call.Node))
-	return !call.held && kp.c.shouldAbandon(&kp.group, call.Node)
+	return !call.held && kp.c.shouldAbandon(&kp.group, call.Node, kp.c.skipMask)
 }
 
 // recordUnanswered samples the latency of owners that have not replied when the call again is due.
