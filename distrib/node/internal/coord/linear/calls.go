@@ -42,8 +42,8 @@ type paxosCall struct {
 }
 
 // planCalls records the proposer's requests in kp.calls, and queues in w those that are to be sent
-// now. If a quorum is up, it skips the owners that are down and returns their requests as missing.
-// Most requests go only to a quorum at first, and are held back from the other owners.
+// now. It skips the owners in skipMask and returns their requests as missing. Most requests go only
+// to a quorum at first, and are held back from the other owners.
 func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
 	if len(list) == 0 {
 		return nil
@@ -67,8 +67,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 			kp.noCommit = list[0].Request.Decided
 		}
 	}
-	down := kp.c.skipMask(&kp.group)
-	enough := down == 0 || hasQuorumWithout(&kp.group, down)
+	skip := kp.c.skipMask(&kp.group, 0)
 	var held uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {
@@ -88,7 +87,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	now := kp.c.Clock.Now()
 	for _, s := range list {
 		i := kp.index(s.Node)
-		if enough && down&(1<<i) != 0 {
+		if skip&(1<<i) != 0 {
 			kp.calls[i] = paxosCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown}
 			missing = append(missing, s)
 			kp.markMissed(s)
@@ -366,16 +365,24 @@ func (kp *keyProposer) markMissed(s register.Send) {
 // quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
 // and no quorum is possible without the owners that have.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
-	answered := func(c *paxosCall) bool {
-		return !c.open && (c.state == coordinator.Acknowledged || c.preempted)
-	}
-	if kp.group.Quorum(func(i int) bool { return answered(&kp.calls[i]) }) {
+	answered := kp.answeredMask()
+	if hasQuorumWithout(&kp.group, ^answered) {
 		return false
 	}
 	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
 		c := &kp.calls[i]
-		return answered(c) || (c.open && c.refusals < maxRefusals)
+		return answered&(1<<i) != 0 || (c.open && c.refusals < maxRefusals)
 	})
+}
+
+// answeredMask returns a bitmask of the owners that have accepted or preempted their latest call.
+func (kp *keyProposer) answeredMask() (mask uint64) {
+	for i := range kp.calls {
+		if c := &kp.calls[i]; !c.open && (c.state == coordinator.Acknowledged || c.preempted) {
+			mask |= 1 << i
+		}
+	}
+	return mask
 }
 
 // abandonCall stops waiting for a call, and tells the proposer that no reply will come.

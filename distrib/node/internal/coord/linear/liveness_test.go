@@ -209,19 +209,24 @@ func TestPollingDoesNotBlockWrites(t *testing.T) {
 // An owner whose disk hangs is only suspect, because it answers pings. A brief silence of another
 // owner must not make an operation depend on it.
 func TestPauseBesideHungDisk(t *testing.T) {
-	s := newDefaultCluster(t, 1, 3)
-	owners := s.owners("k")
-	proposer, paused, hung := owners[0], owners[1], owners[2]
-	hung.diskHangs = true
-	proposer.peerStatus[hung.id] = core.Suspect
-	paused.pausedUntil = s.now + time.Second
-
-	during, _ := proposer.begin("k", putOp("a"))
-	s.await(proposer.c.Peers.Get(paused.id).Silent)
-	after, _ := proposer.begin("k", putOp("b"))
-	s.await(func() bool { return during.done && after.done })
-	require.NoError(t, during.err)
-	require.NoError(t, after.err)
+	for _, when := range []string{"before the silence", "during the silence", "marked down"} {
+		t.Run(when, func(t *testing.T) {
+			s := newDefaultCluster(t, 1, 3)
+			owners := s.owners("k")
+			proposer, paused, hung := owners[0], owners[1], owners[2]
+			hung.diskHangs = true
+			proposer.peerStatus[hung.id] = core.Suspect
+			paused.pausedUntil = s.now + time.Second
+			for when != "before the silence" && !proposer.c.Peers.Get(paused.id).Silent() {
+				proposer.c.ping(paused.id)
+				s.run(10 * time.Millisecond)
+			}
+			if when == "marked down" {
+				proposer.peerStatus[paused.id] = core.Down
+			}
+			require.NoError(t, proposer.operate("k", putOp("a")).err)
+		})
+	}
 }
 
 // slowestFailover cuts off each owner in each way, at a random moment of a stream of writes and
@@ -233,6 +238,12 @@ func slowestFailover(t *testing.T, seed uint64) (longest time.Duration) {
 		victim, fault, size := owners[i/2%3], i/6, []int{1, register.LargeBytes}[(i+i/2)%2]
 		faultAt := s.between(20*time.Millisecond, 60*time.Millisecond)
 		s.after(faultAt, func() { s.isolate(victim, fault) })
+		if s.rng.IntN(2) == 0 { // another owner is suspect, but answers
+			suspect := owners[(i/2+1+s.rng.IntN(2))%3]
+			for _, n := range s.nodes {
+				n.peerStatus[suspect.id] = core.Suspect
+			}
+		}
 		running := 0
 		for _, n := range s.nodes {
 			if n == victim {
@@ -290,6 +301,11 @@ func TestSourceOfLargeValueFails(t *testing.T) {
 			s.await(func() bool { return s.steps > asked })
 			require.Equal(t, asked+1, s.steps, "only the fetch is in flight")
 			s.isolate(s.node(s.lastStepTo), 0)
+			for _, other := range owners[1:] {
+				if seed%2 == 1 && other.id != s.lastStepTo { // it is suspect, but has answered
+					owners[0].peerStatus[other.id] = core.Suspect
+				}
+			}
 			s.await(func() bool { return r.done })
 			require.NoError(t, r.err)
 			require.Less(t, r.took, maxFailover)

@@ -63,30 +63,32 @@ func hasQuorumWithout(group *register.Group, mask uint64) bool {
 	return group.Quorum(func(i int) bool { return mask&(1<<i) == 0 })
 }
 
-// widen returns mask and more together if a quorum remains without them, and otherwise mask.
-func widen(group *register.Group, mask, more uint64) uint64 {
-	if more != 0 && hasQuorumWithout(group, mask|more) {
-		return mask | more
+// widen returns mask|extra if a quorum remains without those replicas, and otherwise mask.
+func widen(group *register.Group, mask, extra uint64) uint64 {
+	if extra != 0 && hasQuorumWithout(group, mask|extra) {
+		return mask | extra
 	}
 	return mask
 }
 
-// downMask returns a bitmask of the replicas that cannot serve an operation. These are the replicas
-// that are marked down, and also the silent ones if a quorum remains without them.
+// downMask returns a bitmask of the replicas that are presumed down. These are the replicas that
+// are marked down, and also the silent ones if a quorum remains without them.
 func (c *Coordinator) downMask(group *register.Group) uint64 {
 	down, silent, _ := c.healthMasks(group)
 	return widen(group, down, silent)
 }
 
 // skipMask returns a bitmask of the replicas that a round does not wait for. It is like downMask,
-// but the remaining quorum must not need a suspect replica, whose disk may hang. Silence alone thus
-// never fails an operation.
-func (c *Coordinator) skipMask(group *register.Group) uint64 {
+// but a quorum must remain, and that quorum must not need a suspect replica, whose disk may hang.
+// The replicas in answered have replied in this phase, so they do not count as suspect.
+func (c *Coordinator) skipMask(group *register.Group, answered uint64) uint64 {
 	down, silent, suspect := c.healthMasks(group)
-	if silent != 0 && hasQuorumWithout(group, down|silent|suspect) {
-		return down | silent
+	for _, mask := range []uint64{down | silent, down} {
+		if mask == 0 || hasQuorumWithout(group, mask|(suspect&^answered)) {
+			return mask
+		}
 	}
-	return down
+	return 0
 }
 
 // avoidMask is like downMask, but adds the suspect replicas if a quorum remains without them. Such
@@ -103,14 +105,15 @@ func (c *Coordinator) avoids(group *register.Group, node uint64) bool {
 	return i >= 0 && c.avoidMask(group)&(1<<i) != 0
 }
 
-// shouldAbandon pings node, whose reply is overdue, and reports whether to continue without it.
-// dispensable is downMask or skipMask.
-func (c *Coordinator) shouldAbandon(group *register.Group, node uint64, dispensable func(*register.Group) uint64) bool {
+// pingOverdue pings node, whose reply is overdue, and reports whether it is silent.
+func (c *Coordinator) pingOverdue(node uint64) (silent bool) {
 	c.ping(node)
+	return c.Peers.Get(node).Silent()
+}
+
+// canAbandon reports whether an operation can continue without node. That is so if node is no
+// replica, or if it is in mask and a quorum remains without the replicas in mask.
+func canAbandon(group *register.Group, node, mask uint64) bool {
 	i := group.Index(node)
-	if !c.Peers.Get(node).Silent() {
-		return false
-	}
-	mask := dispensable(group)
 	return i < 0 || (mask&(1<<i) != 0 && hasQuorumWithout(group, mask))
 }

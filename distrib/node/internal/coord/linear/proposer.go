@@ -421,7 +421,10 @@ func (kp *keyProposer) takeRetryToken(call *paxosCall, now time.Time) bool {
 // have been asked for a large value.
 func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool) {
 	call.checkAt = now.Add(kp.c.pingInterval(call.Node))
-	return !call.held && kp.c.shouldAbandon(&kp.group, call.Node, kp.c.skipMask)
+	if call.held || !kp.c.pingOverdue(call.Node) {
+		return false
+	}
+	return canAbandon(&kp.group, call.Node, kp.c.skipMask(&kp.group, kp.answeredMask()))
 }
 
 // recordUnanswered samples the latency of owners that have not replied when the call again is due.
