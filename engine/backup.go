@@ -104,7 +104,7 @@ func Backup(ctx context.Context, dbDir, backupDir string, opts *Options) (Backup
 			return info, nil
 		}
 		if changed && attempt == maxReadOnlyAttempts && err.Error() != previous {
-			err = keepsChanging(err)
+			err = errKeepsChanging
 		}
 		if !changed || attempt == maxReadOnlyAttempts {
 			return BackupInfo{}, fmt.Errorf("back up %s to %s: %w", dbDir, backupDir, err)

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,7 +55,7 @@ func Check(dir string) error {
 // again. It skips the files that the writer deletes meanwhile. DB.Verify is more reliable while the
 // database is being written.
 func CheckWith(ctx context.Context, dir string, opts *Options, progress func(file string, done, total int)) (*CheckReport, error) {
-	var previous []string // the problems of the previous attempt
+	var previous []error // the problems of the previous attempt
 	for attempt := 1; ; attempt++ {
 		db, err := OpenReadOnly(dir, opts)
 		if err != nil {
@@ -64,36 +65,34 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 			return nil, err
 		}
 		r, err := db.check(ctx, progress)
-		if failure := db.panicked.err(); failure != nil {
-			r, err = nil, failure
-		}
+		err = cmp.Or(db.panicked.err(), err)
 		suspect := errors.Is(err, tablecache.ErrSuperseded) || (err == nil && len(r.Problems) > 0)
 		changed := suspect && db.manifestChanged()
 		db.Close()
-		if !changed {
-			return r, err
-		}
-		var problems []error
-		if err == nil {
-			problems = r.Problems
-		}
-		if attempt == maxReadOnlyAttempts {
-			last := errors.Join(err, errors.Join(problems...))
-			confirmed := slices.DeleteFunc(problems, func(p error) bool { return !slices.Contains(previous, p.Error()) })
-			if len(confirmed) == 0 {
-				return nil, fmt.Errorf("check %s: %w", dir, keepsChanging(last))
+		switch {
+		case !changed && err != nil:
+			return nil, err
+		case !changed:
+			return r, nil
+		case attempt == maxReadOnlyAttempts:
+			if r.Problems = commonProblems(r.Problems, previous); len(r.Problems) == 0 {
+				return nil, fmt.Errorf("check %s: %w", dir, errKeepsChanging)
 			}
-			r.Problems = confirmed
 			return r, nil
 		}
-		previous = previous[:0]
-		for _, p := range problems {
-			previous = append(previous, p.Error())
-		}
+		previous = r.Problems
 	}
 }
 
-// check verifies the files of db, which is open read-only.
+// commonProblems returns the problems in a that are also in b.
+func commonProblems(a, b []error) []error {
+	return slices.DeleteFunc(a, func(p error) bool {
+		return !slices.ContainsFunc(b, func(q error) bool { return p.Error() == q.Error() })
+	})
+}
+
+// check verifies the files of db, which is open read-only. If it fails, the report has the problems
+// that it had found by then.
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
 	v := db.newVerifier(ctx, -1)
 	v.progress, v.report.DroppedTails = progress, db.tails.list
@@ -103,10 +102,7 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 			v.report.ReplayedEntries += m.Count()
 		}
 	}
-	if err := v.verifyFiles(); err != nil {
-		return nil, err
-	}
-	return &v.report, nil
+	return &v.report, v.verifyFiles()
 }
 
 // punchableBlobFiles returns the blob files that may have holes: those with garbage whose records

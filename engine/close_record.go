@@ -58,7 +58,7 @@ func (db *DB) loadCloseRecord(names []string) (sidecar.CloseRecord, error) {
 // or damaged.
 func (db *DB) readCloseRecord() (none sidecar.CloseRecord, _ error) {
 	path := filename.Path(db.dir, filename.CloseRecord, 0)
-	b, err := readSmall(db.fs, path)
+	b, err := vfs.ReadExpendable(db.fs, path, maxSmallFileBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return none, nil
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
-	"syscall"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
@@ -39,11 +38,8 @@ const (
 // because that only makes a check report the damage again.
 func repairedBlobs(fsys vfs.FS, dir string) (nums []uint64, _ error) {
 	path := filename.Path(dir, filename.Repaired, 0)
-	b, err := vfs.ReadFile(fsys, path, maxRepairedBytes)
-	if errors.Is(err, syscall.EIO) { // a second EIO means a bad sector, which is damage
-		b, err = vfs.ReadFile(fsys, path, maxRepairedBytes)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
+	b, err := vfs.ReadExpendable(fsys, path, maxRepairedBytes)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	if err != nil || sidecar.DecodeJSON(path, repairedFormat, b, &nums) != nil {

@@ -25,6 +25,11 @@ func TestFrozenRepairedBlobs(t *testing.T) {
 	require.ErrorIs(t, err, vfs.ErrInjected, "a list that cannot be read is not empty")
 
 	fault.Clear()
+	fault.Add(vfs.Rule{Ops: vfs.OpRead, Err: syscall.EIO})
+	nums, err = repairedBlobs(fault, dir)
+	require.NoError(t, err)
+	require.NotEmpty(t, nums, "a single EIO is retried")
+
 	fault.Add(vfs.Rule{Ops: vfs.OpRead, Err: syscall.EIO, Forever: true})
 	nums, err = repairedBlobs(fault, dir)
 	require.NoError(t, err, "a bad sector must not prevent backups and repairs forever")

@@ -51,7 +51,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		confirmed := !suspect || err.Error() == previous
 		unchanged := beforeErr == nil && afterErr == nil && slices.Equal(before, after)
 		if attempt == maxReadOnlyAttempts && !confirmed {
-			err = keepsChanging(err)
+			err = errKeepsChanging
 		}
 		if attempt == maxReadOnlyAttempts || (confirmed && unchanged) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
@@ -81,13 +81,8 @@ func (db *DB) dirFingerprint() ([]string, error) {
 const maxReadOnlyAttempts = 20
 
 // errKeepsChanging means that a writer has changed the database during every attempt of a reader.
+// It replaces the last attempt's error, which could recommend the repair of a healthy database.
 var errKeepsChanging = errors.New("a writer keeps changing the database: try again, or open a checkpoint")
-
-// keepsChanging returns errKeepsChanging with the failure of the last attempt. It does not wrap
-// that failure, because the writer may have caused it.
-func keepsChanging(last error) error {
-	return fmt.Errorf("%w (attempt %d failed with: %v)", errKeepsChanging, maxReadOnlyAttempts, last)
-}
 
 func (db *DB) openReadOnly() error {
 	dir, err := dbdir.List(db.fs, db.dir)

@@ -164,7 +164,11 @@ func writeDurablyAt(fs vfs.FS, path string, b []byte, offset int64) error {
 }
 
 // readSmall returns the contents of a file, up to 1 MiB.
-func readSmall(fs vfs.FS, path string) ([]byte, error) { return vfs.ReadFile(fs, path, 1<<20) }
+func readSmall(fs vfs.FS, path string) ([]byte, error) {
+	return vfs.ReadFile(fs, path, maxSmallFileBytes)
+}
+
+const maxSmallFileBytes = 1 << 20
 
 // writeSmall replaces the contents of an existing file. The write is neither atomic nor synced.
 func writeSmall(fs vfs.FS, path string, content []byte) error {

@@ -3,6 +3,7 @@ package engine_test
 import (
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -148,6 +149,11 @@ func TestCheckAndBackupBesideFasterWriter(t *testing.T) {
 	mem := vfs.NewMem()
 	db := open(t, "db", &engine.Options{FS: mem})
 	defer db.Close()
+	other, err := db.CreateFamily("other", nil)
+	require.NoError(t, err)
+	require.NoError(t, other.Put([]byte("a"), []byte("1"), nil))
+	require.NoError(t, db.Flush())
+	firstTable := matching(t, mem, "db", "*.sst")[0]
 	w := newOverwriter(db, 200, 17_000)
 	w.all(t)
 	compactAndWait(t, db)
@@ -159,12 +165,16 @@ func TestCheckAndBackupBesideFasterWriter(t *testing.T) {
 	}
 	reclaim() // a check reads a blob file with holes after the tables
 
-	report, err := engine.CheckWith(t.Context(), "db", small(mem), func(_ string, done, _ int) {
-		if done == 1 {
-			reclaim()
-		}
-	})
+	check := func() (*engine.CheckReport, error) {
+		return engine.CheckWith(t.Context(), "db", small(mem), func(_ string, done, _ int) {
+			if done == 1 {
+				reclaim()
+			}
+		})
+	}
+	report, err := check()
 	require.True(t, engine.AsksForRetry(err), "%v, %v", report, err)
+	require.NotContains(t, err.Error(), "repair")
 
 	fault := vfs.NewFault(mem)
 	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.copy", Match: func(vfs.Op, string) bool {
@@ -173,6 +183,12 @@ func TestCheckAndBackupBesideFasterWriter(t *testing.T) {
 	}})
 	_, err = engine.Backup(t.Context(), "db", "backups", small(fault))
 	require.True(t, engine.AsksForRetry(err), "%v", err)
+
+	flipByte(t, mem, firstTable, func(int64) int64 { return 1 })
+	report, err = check()
+	require.NoError(t, err, "damage that every attempt finds is real")
+	require.Len(t, report.Problems, 1)
+	require.ErrorContains(t, report.Problems[0], firstTable)
 }
 
 // Open checks the tables in parallel. Its error must not vary, or a reader would blame a writer.
@@ -198,4 +214,24 @@ func TestOpenReadOnlyNamesFirstMissingTable(t *testing.T) {
 		failures = append(failures, err.Error())
 	}
 	require.Equal(t, failures[0], failures[1])
+}
+
+// A bad sector in a file whose damage is tolerated must be tolerated too.
+func TestBadSectorInExpendableFile(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", small(mem))
+	put(t, db, "a=1")
+	require.NoError(t, db.Close())
+	for _, name := range append(matching(t, mem, "db", "CAMBIUM-*"), "IDENTITY") {
+		fault := vfs.NewFault(mem)
+		fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: name, Err: syscall.EIO, Forever: true})
+		for _, openDB := range []func(string, *engine.Options) (*engine.DB, error){engine.OpenReadOnly, engine.Open} {
+			db, err := openDB("db", small(fault))
+			require.NoError(t, err, name)
+			value, err := db.Get([]byte("a"))
+			require.NoError(t, err, name)
+			require.Equal(t, "1", string(value))
+			require.NoError(t, db.Close())
+		}
+	}
 }

@@ -222,7 +222,18 @@ func writePair(dir, base string, cert *x509.Certificate, key *ecdsa.PrivateKey) 
 	if err := writeNew(pair.Cert, "CERTIFICATE", cert.Raw, 0o644); err != nil {
 		return Pair{}, errors.Join(err, os.Remove(pair.Key)) // the key is useless without its certificate
 	}
+	trySyncDir(dir)
+	trySyncDir(dir + "/..")
 	return pair, nil
+}
+
+// trySyncDir makes the names in dir durable, where the platform allows that. It does not use vfs,
+// because clients import this package, and vfs does not build on Windows.
+func trySyncDir(dir string) {
+	if d, err := os.Open(dir); err == nil {
+		_ = d.Sync()
+		_ = d.Close()
+	}
 }
 
 // writeNew writes one PEM block to a new file and syncs it. It fails if the file exists.

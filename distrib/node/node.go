@@ -288,7 +288,7 @@ func (n *Node) deferCloseStore(context.Context) error {
 }
 
 func (n *Node) openStore(ctx context.Context) (err error) {
-	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
+	if err := vfs.MakePrivateDir(n.cfg.Dir); err != nil {
 		return err
 	}
 	if err := vfs.SyncParent(vfs.OS(nil), n.cfg.Dir); err != nil {

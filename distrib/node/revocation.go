@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"math"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -64,7 +64,7 @@ func (n *Node) revocationsPath() string { return filepath.Join(n.cfg.Dir, "revok
 // loadRevocations enforces the saved revocations. It must run before the node listens.
 func (n *Node) loadRevocations(context.Context) error {
 	n.revoked.known = map[certs.Revocation]bool{}
-	b, err := os.ReadFile(n.revocationsPath())
+	b, err := vfs.ReadExpendable(vfs.OS(nil), n.revocationsPath(), math.MaxInt64)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

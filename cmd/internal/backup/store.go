@@ -40,7 +40,7 @@ const tempPrefix = ".tmp"
 func (d Dir) Put(_ context.Context, name string, data []byte) error {
 	path := d.path(name)
 	dir := filepath.Dir(path)
-	if err := makeDir(dir); err != nil {
+	if err := vfs.MakePrivateDir(dir); err != nil {
 		return err
 	}
 	f, err := os.CreateTemp(dir, tempPrefix)
@@ -56,21 +56,6 @@ func (d Dir) Put(_ context.Context, name string, data []byte) error {
 		return err
 	}
 	return vfs.SyncDir(dir)
-}
-
-// makeDir durably creates dir and its parents.
-func makeDir(dir string) error {
-	parent := filepath.Dir(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
-		return err
-	}
-	if err := makeDir(parent); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return errors.Join(vfs.SyncDir(parent), vfs.SyncParent(vfs.OS(nil), parent)) // a user may have made parent
 }
 
 // Get implements Store.

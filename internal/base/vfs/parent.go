@@ -3,6 +3,7 @@ package vfs
 import (
 	"errors"
 	"io/fs"
+	"os"
 	"path"
 	"strings"
 	"syscall"
@@ -36,7 +37,7 @@ func MakeDir(fsys FS, dir string) (err error) {
 	err = fsys.MkdirAll(dir)
 	for _, d := range missing {
 		if err == nil {
-			err = fsys.SyncDir(ParentDir(d))
+			err = SyncParent(fsys, d)
 		}
 	}
 	if err != nil {
@@ -47,14 +48,53 @@ func MakeDir(fsys FS, dir string) (err error) {
 	return err
 }
 
+// MakePrivateDir creates dir and any missing parents in the operating system's file system, for
+// their owner only. It makes their names durable, and also the name of the directory in which it
+// creates the first one.
+func MakePrivateDir(dir string) error {
+	parent := ParentDir(dir)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
+		return err
+	}
+	if err := MakePrivateDir(parent); err != nil {
+		return err
+	}
+	if err := SyncParent(OS(nil), parent); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return SyncParent(OS(nil), dir)
+}
+
 // SyncParent makes the name of dir durable, unless its parent is unreadable or on a file system
-// that cannot be synced. A directory that a user has made needs that before it receives data.
+// that cannot be synced. Call it before storing data in a directory that a user may have created.
 func SyncParent(fsys FS, dir string) error {
-	err := fsys.SyncDir(ParentDir(dir))
-	for _, impossible := range []error{fs.ErrPermission, errors.ErrUnsupported, syscall.EINVAL, syscall.EROFS} {
-		if errors.Is(err, impossible) {
-			return nil
+	for _, parent := range parentsOf(fsys, dir) {
+		if err := fsys.SyncDir(parent); err != nil && !isUnsyncable(err) {
+			return err
 		}
 	}
-	return err
+	return nil
+}
+
+// parentsOf returns ParentDir(dir). On the operating system's file system, it adds the directory
+// that really contains dir, if that is another one. They differ for "." and for a symbolic link.
+func parentsOf(fsys FS, dir string) []string {
+	parents := []string{ParentDir(dir)}
+	if _, ok := fsys.(*osFS); !ok {
+		return parents
+	}
+	named, namedErr := os.Stat(parents[0])
+	actual, actualErr := os.Stat(dir + "/..")
+	if namedErr == nil && actualErr == nil && !os.SameFile(named, actual) {
+		parents = append(parents, dir+"/..")
+	}
+	return parents
+}
+
+func isUnsyncable(err error) bool {
+	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
+		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
 }

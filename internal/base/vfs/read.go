@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"syscall"
 )
 
 // bounceBytes is the maximum size of the bounce buffer used for misaligned direct reads.
@@ -52,6 +53,17 @@ func ReadFile(fsys FS, name string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	return b, nil
+}
+
+// ReadExpendable is like ReadFile, for a caller that tolerates a damaged file. If two attempts fail
+// with EIO, as they do for a bad sector, it returns no contents and no error.
+func ReadExpendable(fsys FS, name string, limit int64) ([]byte, error) {
+	for range 2 {
+		if b, err := ReadFile(fsys, name, limit); !errors.Is(err, syscall.EIO) {
+			return b, err
+		}
+	}
+	return nil, nil
 }
 
 type fullReader struct{ f File }

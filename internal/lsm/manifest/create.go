@@ -56,7 +56,7 @@ const identityLimit = 4096
 // readIdentity reads the IDENTITY file, if there is one. It uses the file's ID if the manifest has
 // none, and records whether the two agree.
 func (s *Set) readIdentity() error {
-	content, err := vfs.ReadFile(s.fs, filename.Path(s.dir, filename.Identity, 0), identityLimit)
+	content, err := vfs.ReadExpendable(s.fs, filename.Path(s.dir, filename.Identity, 0), identityLimit)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -97,8 +97,12 @@ const maxOptionsBytes = 256 << 20
 // Read reads an OPTIONS file. It reads a damaged one a second time, in case the damage
 // was in the read, because a repair would make the loss permanent.
 func Read(fsys vfs.FS, dir, name string) (o *File, _ error) {
+	read := vfs.ReadFile
+	if name == filename.Base(filename.OptionsCopy, 0) {
+		read = vfs.ReadExpendable
+	}
 	for range 2 {
-		b, err := vfs.ReadFile(fsys, filename.Join(dir, name), maxOptionsBytes)
+		b, err := read(fsys, filename.Join(dir, name), maxOptionsBytes)
 		if err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"math"
 	"os"
 	"sync"
 
@@ -42,7 +43,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // corrupt file to path.damaged and starts empty.
 func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 	c := &Cache{MetaStore: store, path: path}
-	b, err := os.ReadFile(path)
+	b, err := vfs.ReadExpendable(vfs.OS(nil), path, math.MaxInt64)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return c, nil

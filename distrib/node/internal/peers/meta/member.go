@@ -158,7 +158,7 @@ func writeMemberConfig(path string, t memberConfig) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := vfs.MakePrivateDir(filepath.Dir(path)); err != nil {
 		return err
 	}
 	return vfs.WriteFileAtomic(path, withChecksum(b))
