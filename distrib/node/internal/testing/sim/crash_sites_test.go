@@ -17,6 +17,7 @@ import (
 
 // unreachedSites gives the reason for each synced call at which the simulator cannot crash.
 var unreachedSites = map[string]string{
+	"certs/create.go: trySyncDir calls Sync":             "it syncs a directory",
 	"certs/create.go: writeNew calls Sync":               "it syncs a file",
 	"node/storage_health.go: syncScratchFile calls Sync": "it syncs a file",
 	"node/salvage.go: reopen calls Sync":                 belowStore,
