@@ -418,6 +418,26 @@ func TestRepairNeedsNoComparatorOfDroppedFamily(t *testing.T) {
 	}
 }
 
+// If no intact edit has the drop, the OPTIONS file still shows it.
+func TestRepairNeedsNoComparatorAfterLostDrop(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	old, err := db.CreateFamily("old", &engine.FamilyOptions{Comparator: caseInsensitive})
+	require.NoError(t, err)
+	require.NoError(t, old.Put([]byte("bbbb"), []byte("2"), nil))
+	put(t, db, "a=1")
+	require.NoError(t, db.Flush())
+	end := int64(len(contentsOf(t, fs, "db/"+mirrorName)))
+	require.NoError(t, db.DropFamily("old"))
+	require.NoError(t, db.Close())
+	fileDamage{"db/" + mirrorName, end + 10, 1}.apply(t, fs)
+	removeAll(t, fs, "MANIFEST-*")
+
+	_, err = engine.Repair("db", small(fs))
+	require.NoError(t, err)
+	requireStored(t, "db", fs, "a=1")
+}
+
 // The mirror shows the new comparator of a family, although one of its tables is missing.
 func TestRepairOfRecreatedFamily(t *testing.T) {
 	fs := vfs.NewMem()

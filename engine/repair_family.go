@@ -58,13 +58,18 @@ func (r *repairer) recoverListedFamilies() error {
 // gone, and so are their merge operators.
 func (r *repairer) repeatLostDrops() {
 	db := r.db
-	for _, f := range db.families.all()[1:] {
-		if !r.complete && db.optionsFiles.stored.ShowsDrop(f.meta.ID) {
+	for _, f := range db.families.all() {
+		if r.hasLostDrop(f.meta.ID) {
 			r.addRange(f, nil, nil, r.treeFile, lostDrop)
 			r.tree.State = slices.DeleteFunc(r.tree.State, func(e *manifest.Edit) bool { return e.ColumnFamily == f.meta.ID })
 			db.families.remove(f)
 		}
 	}
+}
+
+// hasLostDrop reports whether a family of r.tree was dropped by an edit that has been lost.
+func (r *repairer) hasLostDrop(id uint32) bool {
+	return id != 0 && !r.complete && r.db.optionsFiles.intact().ShowsDrop(id)
 }
 
 // replaceLostOptions reports a damaged OPTIONS file. If that file is damaged or missing, the repair

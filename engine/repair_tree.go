@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
+	"maps"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
@@ -51,11 +52,13 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 		r.tree = &manifest.Salvaged{State: manifest.State{manifest.Family{Order: order}.AddEdit()}}
 		return manifest.Empty(db.fs, db.dir, order)
 	}
-	if err := r.tree.UnknownOrder; err != nil {
-		return nil, err
-	}
 	r.lastSeq = r.tree.Set.LastSeq()
 	r.applyCloseRecord(closed)
+	for _, id := range slices.Sorted(maps.Keys(r.tree.UnknownOrders)) {
+		if !r.hasLostDrop(id) {
+			return nil, r.tree.UnknownOrders[id]
+		}
+	}
 	return r.tree.Set, nil
 }
 

@@ -18,38 +18,37 @@ import (
 // and a failure to write it does not fail the edit. Its intact records are thus a prefix of the
 // committed edits, but the prefix may be short or belong to an earlier manifest.
 
-// startMirror replaces the mirror with a copy of the manifest that s.out has just started. It
-// creates a new file, because the old one may be hard-linked into a copy of the database.
-func (s *Set) startMirror() {
-	name := filename.Path(s.dir, filename.Mirror, 0)
-	err := s.fs.Remove(name)
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		var f vfs.File
-		if f, err = s.fs.Create(name, vfs.Buffered); err == nil {
-			s.out.mirror = f
-		}
+// updateMirror brings the mirror up to date with the committed edits. After an error, the next edit
+// retries.
+func (s *Set) updateMirror() {
+	err := s.writeMirror()
+	if err != nil && !s.out.mirrorFailed {
+		s.opts.Logger.Warn("cannot write the mirror of the manifest; retrying with each edit", "err", err)
 	}
-	if err != nil {
-		s.opts.Logger.Warn("cannot create the mirror of the manifest", "err", err)
-	}
-	s.updateMirror()
+	s.out.mirrorFailed = err != nil
 }
 
-// updateMirror appends the edits committed since the last call to the mirror. After an error, the
-// mirror is left behind until the next manifest is started.
-func (s *Set) updateMirror() {
+// writeMirror appends the unmirrored bytes. For a new manifest it first creates a new file, because
+// the old one may be hard-linked into a copy of the database.
+func (s *Set) writeMirror() error {
 	w := s.out
-	b := w.unmirrored
-	w.unmirrored = nil
 	if w.mirror == nil {
-		return
+		name := filename.Path(s.dir, filename.Mirror, 0)
+		if err := s.fs.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		f, err := s.fs.Create(name, vfs.Buffered)
+		if err != nil {
+			return err
+		}
+		w.mirror = f
 	}
-	n, err := w.mirror.WriteAt(b, w.size-int64(len(b)))
+	n, err := w.mirror.WriteAt(w.unmirrored, w.size-int64(len(w.unmirrored)))
 	s.reportWrite(int64(n))
-	if err != nil {
-		s.opts.Logger.Warn("cannot write the mirror of the manifest", "err", err)
-		w.closeMirror()
+	if err == nil {
+		w.unmirrored = nil
 	}
+	return err
 }
 
 func (w *writer) closeMirror() {

@@ -145,8 +145,8 @@ type replay struct {
 	edits  uint64        // number of records read
 	// anyOrder accepts unknown comparators. The trees of their families are then not validated.
 	anyOrder bool
-	// unknownOrder is the error that anyOrder has suppressed, or nil.
-	unknownOrder error
+	// unknownOrders has the errors that anyOrder has suppressed, by the ID of the family.
+	unknownOrders map[uint32]error
 
 	dbID                      string
 	logNum, nextFile, lastSeq *uint64 // the highest of any edit; nil until one sets them
@@ -321,7 +321,10 @@ func (r *replay) buildFamily(f *replayFamily) (*Version, error) {
 		if !r.anyOrder {
 			return nil, err
 		}
-		r.unknownOrder = corrupt.Wrap(r.name, -1, err)
+		if r.unknownOrders == nil {
+			r.unknownOrders = make(map[uint32]error)
+		}
+		r.unknownOrders[f.base.ID] = corrupt.Wrap(r.name, -1, err)
 	}
 	if known && f.distinctKeys != nil && *f.distinctKeys != order.Distinct() {
 		return nil, &DistinctKeysError{f.base.Name, *f.distinctKeys}

@@ -22,9 +22,9 @@ type Salvaged struct {
 	State State
 	// Damage is the reason why reading stopped before the end of the file, or nil.
 	Damage error
-	// UnknownOrder is an error if a family's comparator is unknown. The caller must not use such a
-	// state. It may still compare it with later states, in which the family may have been dropped.
-	UnknownOrder error
+	// UnknownOrders has an error for each family whose comparator is unknown, by ID. The caller
+	// must not use the tree of such a family. It may continue if the family has been dropped since.
+	UnknownOrders map[uint32]error
 	// FirstFileNum was the lowest unused file number when the manifest was started. It is the same
 	// for a manifest and its mirror.
 	FirstFileNum uint64
@@ -74,7 +74,7 @@ func Salvage(fs vfs.FS, dir, base string, orders ...*ikey.Order) (*Salvaged, err
 		s.manifestNum.Store(num)
 	}
 	s.initFromReplay(r)
-	out.UnknownOrder = r.unknownOrder
+	out.UnknownOrders = r.unknownOrders
 	out.Set, out.State = s, s.snapshot()
 	return out, s.readDirectory()
 }

@@ -501,3 +501,18 @@ func TestObsoleteManifestsAreInNumericOrder(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }
+
+func TestMirrorCatchesUpAfterError(t *testing.T) {
+	for _, op := range []vfs.Op{vfs.OpRemove, vfs.OpCreate, vfs.OpWrite} {
+		mem := newDir(t)
+		fault := vfs.NewFault(mem)
+		fault.Add(vfs.Rule{Ops: op, Path: "CAMBIUM-MIRROR", Err: vfs.ErrInjected})
+		s := create(t, fault, Options{})
+		require.NoError(t, s.Apply(edit(t, fmt.Sprintf("add L1 %d:a#1..b#1", s.NewFileNum()))))
+		want, err := vfs.ReadFile(mem, filename.Path("db", filename.Manifest, s.ManifestNum()), 1<<20)
+		require.NoError(t, err)
+		got, err := vfs.ReadFile(mem, "db/CAMBIUM-MIRROR", 1<<20)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}

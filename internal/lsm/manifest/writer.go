@@ -17,8 +17,9 @@ type writer struct {
 	edits        uint64 // number of records appended
 	snapshotSize int64  // size of the file at the end of the initial snapshot
 	buf          []byte
-	mirror       vfs.File // nil if there is none; see mirror.go
-	unmirrored   []byte   // the bytes written since the last updateMirror
+	mirror       vfs.File // nil until it has been created; see mirror.go
+	unmirrored   []byte   // the last bytes of the manifest, which the mirror lacks
+	mirrorFailed bool     // the last updateMirror has failed
 }
 
 func newWriter(fs vfs.FS, name string, onWrite func(bytes int64)) (*writer, error) {
@@ -81,7 +82,7 @@ func (s *Set) rotate(edits []*Edit) error {
 	}
 	s.reportWrite(int64(len(filename.Base(filename.Manifest, num)) + 1))
 	s.out, s.edits = w, w.edits
-	s.startMirror()
+	s.updateMirror()
 	s.walsEnd = 0
 	s.opts.Logger.Info("created a new manifest", "number", num, "replaces", s.manifestNum.Load(), "bytes", w.size)
 	s.manifestNum.Store(num)
