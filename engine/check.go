@@ -102,7 +102,8 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 			v.report.ReplayedEntries += m.Count()
 		}
 	}
-	return &v.report, v.verifyFiles()
+	err := v.verifyFiles()
+	return &v.report, err
 }
 
 // punchableBlobFiles returns the blob files that may have holes: those with garbage whose records

@@ -433,6 +433,14 @@ func TestRepairNeedsNoComparatorAfterLostDrop(t *testing.T) {
 	fileDamage{"db/" + mirrorName, end + 10, 1}.apply(t, fs)
 	removeAll(t, fs, "MANIFEST-*")
 
+	// Without its copy, the OPTIONS file may have lost the family to a truncation.
+	unproven := fs.CrashKeepAll()
+	removeAll(t, unproven, "CAMBIUM-OPTIONS")
+	before := filesLike(t, unproven, "db", "*")
+	_, err = engine.Repair("db", small(unproven))
+	require.ErrorIs(t, err, engine.ErrUnsupported)
+	require.Equal(t, before, filesLike(t, unproven, "db", "*"))
+
 	_, err = engine.Repair("db", small(fs))
 	require.NoError(t, err)
 	requireStored(t, "db", fs, "a=1")

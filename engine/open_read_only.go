@@ -82,7 +82,7 @@ const maxReadOnlyAttempts = 20
 
 // errKeepsChanging means that a writer has changed the database during every attempt of a reader.
 // It replaces the last attempt's error, which could recommend the repair of a healthy database.
-var errKeepsChanging = errors.New("a writer keeps changing the database: try again, or open a checkpoint")
+var errKeepsChanging = fmt.Errorf("a writer has changed the database during all %d attempts: try again, or open a checkpoint", maxReadOnlyAttempts)
 
 func (db *DB) openReadOnly() error {
 	dir, err := dbdir.List(db.fs, db.dir)

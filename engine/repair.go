@@ -43,7 +43,7 @@ import (
 //
 // Like Open, Repair returns ErrLocked or ErrUnsupported. It returns ErrNotDatabase if dir has no
 // trace of a database. An unreadable sector in a table or blob file is damage, as it is for an
-// open database. Repair returns any other I/O error.
+// open database. So is one in a file that Open can do without. Repair returns any other I/O error.
 func Repair(dir string, opts *Options) (*RepairReport, error) {
 	return RepairWith(context.Background(), dir, opts, RepairOptions{})
 }
@@ -224,7 +224,9 @@ func isRepairable(err error) bool {
 // salvage computes the repaired tree and writes its new files.
 func (r *repairer) salvage() error {
 	r.replaceLostOptions()
-	r.repeatLostDrops()
+	if err := r.repeatLostDrops(); err != nil {
+		return err
+	}
 	walErr := r.checkWAL()
 	if walErr != nil && !isRepairable(walErr) {
 		return walErr

@@ -55,16 +55,19 @@ func (r *repairer) recoverListedFamilies() error {
 }
 
 // repeatLostDrops removes the column families whose drop the manifest has lost. Their files are
-// gone, and so are their merge operators.
-func (r *repairer) repeatLostDrops() {
-	db := r.db
-	for _, f := range db.families.all() {
+// gone, and so are their merge operators. It fails if a remaining family lacks its comparator,
+// which happens if the OPTIONS file has proved incomplete since loadTree.
+func (r *repairer) repeatLostDrops() error {
+	for _, f := range r.db.families.all() {
 		if r.hasLostDrop(f.meta.ID) {
 			r.addRange(f, nil, nil, r.treeFile, lostDrop)
 			r.tree.State = slices.DeleteFunc(r.tree.State, func(e *manifest.Edit) bool { return e.ColumnFamily == f.meta.ID })
-			db.families.remove(f)
+			r.db.families.remove(f)
+		} else if err := r.tree.UnknownOrders[f.meta.ID]; err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // hasLostDrop reports whether a family of r.tree was dropped by an edit that has been lost.

@@ -49,8 +49,8 @@ func MakeDir(fsys FS, dir string) (err error) {
 }
 
 // MakePrivateDir creates dir and any missing parents in the operating system's file system, for
-// their owner only. It makes their names durable, and also the name of the directory in which it
-// creates the first one.
+// their owner only. It makes their names durable, and also that of the deepest directory that
+// already existed.
 func MakePrivateDir(dir string) error {
 	parent := ParentDir(dir)
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {

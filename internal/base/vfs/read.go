@@ -56,7 +56,8 @@ func ReadFile(fsys FS, name string, limit int64) ([]byte, error) {
 }
 
 // ReadExpendable is like ReadFile, for a caller that tolerates a damaged file. If two attempts fail
-// with EIO, as they do for a bad sector, it returns no contents and no error.
+// with EIO, as they do for a bad sector, it returns no contents and no error. The caller must
+// therefore treat an empty file as damaged.
 func ReadExpendable(fsys FS, name string, limit int64) ([]byte, error) {
 	for range 2 {
 		if b, err := ReadFile(fsys, name, limit); !errors.Is(err, syscall.EIO) {

@@ -95,7 +95,8 @@ const FamilySectionKind = "CFOptions"
 const maxOptionsBytes = 256 << 20
 
 // Read reads an OPTIONS file. It reads a damaged one a second time, in case the damage
-// was in the read, because a repair would make the loss permanent.
+// was in the read, because a repair would make the loss permanent. A bad sector in
+// CAMBIUM-OPTIONS makes that copy read as empty.
 func Read(fsys vfs.FS, dir, name string) (o *File, _ error) {
 	read := vfs.ReadFile
 	if name == filename.Base(filename.OptionsCopy, 0) {

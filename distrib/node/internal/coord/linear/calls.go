@@ -366,7 +366,7 @@ func (kp *keyProposer) markMissed(s register.Send) {
 // and no quorum is possible without the owners that have.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	answered := kp.answeredMask()
-	if hasQuorumWithout(&kp.group, ^answered) {
+	if kp.group.Quorum(func(i int) bool { return answered&(1<<i) != 0 }) {
 		return false
 	}
 	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
@@ -375,7 +375,7 @@ func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	})
 }
 
-// answeredMask returns a bitmask of the owners that have accepted or preempted their latest call.
+// answeredMask returns a bitmask of the owners that have acknowledged or preempted their call.
 func (kp *keyProposer) answeredMask() (mask uint64) {
 	for i := range kp.calls {
 		if c := &kp.calls[i]; !c.open && (c.state == coordinator.Acknowledged || c.preempted) {

@@ -112,7 +112,7 @@ func (o *linearizableOp) checkForwarding(f *forwarding) {
 	defer c.Work.Done()
 	group := c.groupOf(o.token)
 	suspect := c.Liveness(f.to) == core.Suspect && c.avoids(&group, f.to)
-	lost := c.pingOverdue(f.to) && canAbandon(&group, f.to, c.downMask(&group))
+	lost := c.pingAndCheckSilent(f.to) && canAbandon(&group, f.to, c.downMask(&group))
 	if !lost && !suspect && (c.Clock.Now().Before(f.expires) || c.Congested(f.to)) {
 		f.timer.Reset(c.pingInterval(f.to))
 		o.mu.Unlock()

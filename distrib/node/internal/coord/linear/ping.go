@@ -105,14 +105,14 @@ func (c *Coordinator) avoids(group *register.Group, node uint64) bool {
 	return i >= 0 && c.avoidMask(group)&(1<<i) != 0
 }
 
-// pingOverdue pings node, whose reply is overdue, and reports whether it is silent.
-func (c *Coordinator) pingOverdue(node uint64) (silent bool) {
+// pingAndCheckSilent pings node, whose reply is overdue, and reports whether it is silent.
+func (c *Coordinator) pingAndCheckSilent(node uint64) (silent bool) {
 	c.ping(node)
 	return c.Peers.Get(node).Silent()
 }
 
-// canAbandon reports whether an operation can continue without node. That is so if node is no
-// replica, or if it is in mask and a quorum remains without the replicas in mask.
+// canAbandon reports whether an operation can continue without node. That is so if node is not
+// a replica, or if it is in mask and a quorum remains without the replicas in mask.
 func canAbandon(group *register.Group, node, mask uint64) bool {
 	i := group.Index(node)
 	return i < 0 || (mask&(1<<i) != 0 && hasQuorumWithout(group, mask))

@@ -421,7 +421,7 @@ func (kp *keyProposer) takeRetryToken(call *paxosCall, now time.Time) bool {
 // have been asked for a large value.
 func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool) {
 	call.checkAt = now.Add(kp.c.pingInterval(call.Node))
-	if call.held || !kp.c.pingOverdue(call.Node) {
+	if call.held || !kp.c.pingAndCheckSilent(call.Node) {
 		return false
 	}
 	return canAbandon(&kp.group, call.Node, kp.c.skipMask(&kp.group, kp.answeredMask()))

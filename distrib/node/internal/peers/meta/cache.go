@@ -61,7 +61,7 @@ func OpenCache(store core.MetaStore, path string) (*Cache, error) {
 
 // CheckCached returns an error if the cache file at path is corrupt.
 func CheckCached(path string) (err error) {
-	if b, readErr := os.ReadFile(path); readErr == nil {
+	if b, readErr := vfs.ReadExpendable(vfs.OS(nil), path, math.MaxInt64); readErr == nil {
 		_, err = decodeCacheFile(b)
 	}
 	return err
