@@ -248,6 +248,24 @@ func TestMergeResultsAfterRepairFiles(t *testing.T) {
 	require.Equal(t, "k="+string(operands), content(t, f.DB, nil))
 }
 
+// The header has no checksum, and the open database has cached the intact one. If Snappy turns into
+// no compression, every record still decodes.
+func TestVerifyFindsChangedBlobHeader(t *testing.T) {
+	f := newDamageFixture(t, engine.Leveled)
+	f.reopen(func() { f.opts.Compression = engine.Snappy })
+	f.model["a"] = bytes.Repeat([]byte("compressible"), 1000)
+	require.NoError(t, f.Put([]byte("a"), f.model["a"], nil))
+	f.idle()
+	require.NoError(t, f.Verify(t.Context()))
+	_, name := f.newest()
+	const compressionOffset = 13
+	fileDamage{"db/" + name, compressionOffset, 1}.apply(t, f.fs)
+	require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
+	require.NoError(t, f.RepairFiles(t.Context(), nil))
+	require.Zero(t, f.reportedKeys(f.DB, f.opts))
+	require.NotContains(t, f.LiveFiles(), name)
+}
+
 // After a damaged header, the search for the next record finds one with a lower key in the value.
 func TestRepairFilesIgnoresRecordInValue(t *testing.T) {
 	f := newDamageFixture(t, engine.Leveled)

@@ -339,6 +339,9 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 			return err
 		}
 		defer r.Close()
+		if err := db.tables.CheckBlobHeader(num, r); err != nil {
+			return err
+		}
 		db.puncher.mu.Lock()
 		dead := db.puncher.allDead(num)
 		db.puncher.mu.Unlock()

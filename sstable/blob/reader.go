@@ -90,6 +90,9 @@ func (r *Reader) wrapError(off int64, cause error) error {
 // Close closes the file. Values that were already read stay valid.
 func (r *Reader) Close() error { return r.file.Close() }
 
+// Compression returns the compression type that the header had when the file was opened.
+func (r *Reader) Compression() block.Compression { return r.compression }
+
 // File returns the file, for copying it. The caller must not close it.
 func (r *Reader) File() vfs.File { return r.file }
 

@@ -280,6 +280,21 @@ func (ts *Cache) Blob(family uint32, num uint64) (*blob.Reader, error) {
 	return r, nil
 }
 
+// CheckBlobHeader returns an error if the header of blob file num has changed since the cache read
+// it. fresh is a new reader of that file. The header has no checksum, and references are checked
+// only against the cached one.
+func (ts *Cache) CheckBlobHeader(num uint64, fresh *blob.Reader) error {
+	s, ok := ts.blobs.Load(num)
+	if !ok {
+		return nil
+	}
+	if r := s.(*slot[blob.Reader]).ready.Load(); r != nil && r.Compression() != fresh.Compression() {
+		name := filename.Base(filename.Blob, num)
+		return corrupt.Errorf(name, 0, "the compression type in the header has changed from %v to %v", r.Compression(), fresh.Compression())
+	}
+	return nil
+}
+
 // ErrSuperseded means that a file is gone because a writer has changed the database since this DB
 // was opened read-only or closed.
 var ErrSuperseded = errors.New("a writer has deleted or changed the file: reopen the database")
