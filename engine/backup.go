@@ -259,6 +259,9 @@ func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest
 			return err
 		}
 		defer r.Close()
+		if err := ts.CheckBlobHeader(b.Num, r); err != nil {
+			return err
+		}
 		if err := verifyRecords(w.ctx, ts, v, b.Num, r, dead); err != nil {
 			return fmt.Errorf("%s: %w", name, err) // the error names only the copy
 		}

@@ -43,7 +43,8 @@ import (
 //
 // Like Open, Repair returns ErrLocked or ErrUnsupported. It returns ErrNotDatabase if dir has no
 // trace of a database. An unreadable sector in a table or blob file is damage, as it is for an
-// open database. So is one in a file that Open can do without. Repair returns any other I/O error.
+// open database. An unreadable sector in a file that Open can rebuild is also damage. Repair
+// returns any other I/O error.
 func Repair(dir string, opts *Options) (*RepairReport, error) {
 	return RepairWith(context.Background(), dir, opts, RepairOptions{})
 }

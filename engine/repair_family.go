@@ -55,8 +55,8 @@ func (r *repairer) recoverListedFamilies() error {
 }
 
 // repeatLostDrops removes the column families whose drop the manifest has lost. Their files are
-// gone, and so are their merge operators. It fails if a remaining family lacks its comparator,
-// which happens if the OPTIONS file has proved incomplete since loadTree.
+// gone, and so are their merge operators. It fails if a remaining family lacks its comparator.
+// loadTree misses that case, because CheckComplete may reject the OPTIONS file afterwards.
 func (r *repairer) repeatLostDrops() error {
 	for _, f := range r.db.families.all() {
 		if r.hasLostDrop(f.meta.ID) {

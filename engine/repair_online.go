@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
@@ -146,6 +147,9 @@ func (r *onlineRepairer) collectDamage() error {
 			return err
 		}
 		r.values[num] = &damagedValues{num: num, file: file}
+		if ce, ok := corrupt.As(c.Err); ok && ce.Offset == 0 {
+			continue // a damaged header affects all values, even if it still decodes
+		}
 		db.puncher.mu.Lock()
 		dead := db.puncher.allDead(num)
 		db.puncher.mu.Unlock()

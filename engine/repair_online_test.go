@@ -248,22 +248,46 @@ func TestMergeResultsAfterRepairFiles(t *testing.T) {
 	require.Equal(t, "k="+string(operands), content(t, f.DB, nil))
 }
 
-// The header has no checksum, and the open database has cached the intact one. If Snappy turns into
-// no compression, every record still decodes.
-func TestVerifyFindsChangedBlobHeader(t *testing.T) {
-	f := newDamageFixture(t, engine.Leveled)
-	f.reopen(func() { f.opts.Compression = engine.Snappy })
-	f.model["a"] = bytes.Repeat([]byte("compressible"), 1000)
-	require.NoError(t, f.Put([]byte("a"), f.model["a"], nil))
-	f.idle()
-	require.NoError(t, f.Verify(t.Context()))
-	_, name := f.newest()
-	const compressionOffset = 13
-	fileDamage{"db/" + name, compressionOffset, 1}.apply(t, f.fs)
-	require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
-	require.NoError(t, f.RepairFiles(t.Context(), nil))
-	require.Zero(t, f.reportedKeys(f.DB, f.opts))
-	require.NotContains(t, f.LiveFiles(), name)
+// The header has no checksum. If Snappy turns into no compression, every record still decodes.
+func TestChangedBlobHeader(t *testing.T) {
+	for _, when := range []string{"intact records", "after a repair", "after a repair and a reopen"} {
+		t.Run(when, func(t *testing.T) {
+			f := newDamageFixture(t, engine.Leveled)
+			f.opts.Compression = engine.Snappy
+			f.opts.MinBlobSize = 20_000
+			f.reopen(func() {})
+			f.flush(0, 1, 10_000) // fills several tables, so that a repair leaves the blob file live
+			for i := 0; i < fixtureKeys; i += 60 {
+				value := bytes.Repeat(fixtureKey(i), 4000)
+				f.model[string(fixtureKey(i))] = value
+				require.NoError(t, f.Put(fixtureKey(i), value, nil))
+			}
+			require.NoError(t, f.Compact(nil, nil))
+			_, name := f.newest()
+			repair := func() int {
+				require.ErrorIs(t, f.Verify(t.Context()), engine.ErrCorruption)
+				require.NoError(t, f.RepairFiles(t.Context(), nil))
+				return f.reportedKeys(f.DB, f.opts)
+			}
+			lost := 0
+			if when != "intact records" {
+				flipByte(t, f.fs, name, inData)
+				lost = repair()
+			}
+			require.NoError(t, f.Verify(t.Context())) // caches the intact header
+			require.Contains(t, f.LiveFiles(), name)
+
+			const compressionOffset = 13
+			fileDamage{"db/" + name, compressionOffset, 1}.apply(t, f.fs)
+			if when == "after a repair and a reopen" {
+				f.reopen(func() {})
+			} else {
+				require.ErrorIs(t, second(f.Backup(t.Context(), "backups")), engine.ErrCorruption)
+			}
+			require.Equal(t, lost, repair())
+			require.NotContains(t, f.LiveFiles(), name)
+		})
+	}
 }
 
 // After a damaged header, the search for the next record finds one with a lower key in the value.

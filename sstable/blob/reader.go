@@ -189,7 +189,7 @@ func (r *Reader) CheckIndex(key []byte, x Index) error {
 	case x.Size > block.MaxSize:
 		return corrupt.Errorf(r.name, int64(x.Offset), "blob value of %d bytes exceeds the limit of %d", x.Size, block.MaxSize)
 	case x.Compression != r.compression:
-		return corrupt.Errorf(r.name, int64(x.Offset), "blob index has compression type %v, but the file header has %v", x.Compression, r.compression)
+		return corrupt.Errorf(r.name, 0, "blob index has compression type %v, but the file header has %v", x.Compression, r.compression)
 	}
 	// The header has no checksum, so only an index that agrees with it proves the type intact.
 	if err := r.compression.CheckReadable(); err != nil {

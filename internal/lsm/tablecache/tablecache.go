@@ -280,9 +280,9 @@ func (ts *Cache) Blob(family uint32, num uint64) (*blob.Reader, error) {
 	return r, nil
 }
 
-// CheckBlobHeader returns an error if the header of blob file num has changed since the cache read
-// it. fresh is a new reader of that file. The header has no checksum, and references are checked
-// only against the cached one.
+// CheckBlobHeader reports corruption if fresh, a new reader of blob file num, has another
+// compression type than the cached reader. It returns nil if none is cached. The header has no
+// checksum, and references are checked only against the cached one.
 func (ts *Cache) CheckBlobHeader(num uint64, fresh *blob.Reader) error {
 	s, ok := ts.blobs.Load(num)
 	if !ok {
