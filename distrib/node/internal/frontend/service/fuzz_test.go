@@ -26,12 +26,19 @@ func FuzzRequests(f *testing.F) {
 		require.NoError(f, err)
 		f.Add(b)
 	}
-	f.Add([]byte("\x12\x00")) // timeout_ms as a string
+	f.Add([]byte("\x12\x00"))         // timeout_ms as a string
+	f.Add([]byte("\x30\x00\x42\x00")) // compare_and_swap as a number, followed by a batch
 	c := newCluster(f, 3, Limits{Timeout: time.Minute})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		q := &api.SessionRequest{}
-		// The server ends the session for a wrong wire type, which proto.Unmarshal tolerates.
-		if proto.Unmarshal(b, q) != nil || rpcutil.EachRequest(b, new(api.SessionRequest).UnmarshalVT) != nil {
+		if proto.Unmarshal(b, q) != nil {
+			return
+		}
+		// The server ends the session for a wrong wire type, which proto.Unmarshal keeps as an
+		// unknown field. The stream encodes such a field last, so sent can differ from b.
+		sent, err := q.MarshalVT()
+		require.NoError(t, err)
+		if rpcutil.EachRequest(sent, new(api.SessionRequest).UnmarshalVT) != nil {
 			return
 		}
 		requests := []*api.SessionRequest{q}
