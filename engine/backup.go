@@ -192,7 +192,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupdir.Ca
 				return backupdir.File{}, err
 			}
 			defer r.Release()
-			return w.storeTable(r.File(), t)
+			return w.storeTable(r.File(), t, checkBlobCompression(db.tables, v))
 		})
 		if err != nil {
 			return err
@@ -232,12 +232,13 @@ func (w *backupWriter) storeTempTable(t *manifest.Table, c *backupdir.Catalog) e
 		return err
 	}
 	defer f.Close()
-	stored, err := w.storeTable(f, t)
+	stored, err := w.storeTable(f, t, func(ikey.Key, []byte) error { return nil })
 	c.Add(stored)
 	return err
 }
 
-func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupdir.File, error) {
+// storeTable stores a table, and calls check for each point entry of the copy.
+func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table, check func(ikey.Key, []byte) error) (backupdir.File, error) {
 	name := filename.Base(filename.Table, t.Num)
 	return w.dir.Store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
 		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq, Orders: []*ikey.Order{t.Order}})
@@ -245,9 +246,28 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupdir.Fi
 			return err
 		}
 		defer r.Close()
-		_, err = r.Verify(w.ctx)
+		_, err = r.VerifyEach(w.ctx, check)
 		return err
 	})
+}
+
+// checkBlobCompression returns a function that compares the references in an entry of v with the
+// headers of their blob files. storeBlob reports any other problem of such a file.
+func checkBlobCompression(ts *tablecache.Cache, v *manifest.Version) func(ikey.Key, []byte) error {
+	var refs []blob.Index
+	return func(key ikey.Key, value []byte) (err error) {
+		refs, err = blob.References(refs[:0], key.Kind(), value)
+		for _, idx := range refs {
+			r, err := ts.Blob(v.ID, idx.File)
+			if err == nil {
+				err = r.CheckIndex(key.User, idx)
+			}
+			if errors.Is(err, blob.ErrWrongCompression) {
+				return err
+			}
+		}
+		return err
+	}
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.

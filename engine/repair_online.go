@@ -10,12 +10,12 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/base/corrupt"
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // RepairFiles is like Repair for an open database, but covers only the files in
@@ -147,7 +147,7 @@ func (r *onlineRepairer) collectDamage() error {
 			return err
 		}
 		r.values[num] = &damagedValues{num: num, file: file}
-		if ce, ok := corrupt.As(c.Err); ok && ce.Offset == 0 {
+		if errors.Is(c.Err, blob.ErrWrongCompression) {
 			continue // a damaged header affects all values, even if it still decodes
 		}
 		db.puncher.mu.Lock()

@@ -140,23 +140,31 @@ func TestRepairFilesDuringCompactions(t *testing.T) {
 
 // Many tables refer to a blob file, but only one refers to its damaged value.
 func TestRepairFilesRewritesOneReferrer(t *testing.T) {
-	f := newDamageFixture(t, engine.Leveled)
-	f.opts.MinBlobSize = 20_000
-	f.reopen(func() {})
-	f.flush(0, 1, 10_000)
-	f.flush(0, 60, 20_000)
-	require.NoError(t, f.Compact(nil, nil))
-	_, blob := f.newest()
-	f.reopen(func() { flipByte(t, f.fs, blob, inData) })
-	require.Len(t, f.unreadable(), 1)
-	before := matching(t, f.fs, "db", "*.sst")
-	require.Greater(t, len(before), 2)
-	require.NoError(t, f.RepairFiles(t.Context(), nil))
-	f.reopen(func() {})
-	after := matching(t, f.fs, "db", "*.sst")
-	require.Len(t, slices.DeleteFunc(before, func(name string) bool { return slices.Contains(after, name) }), 1)
-	require.NotEmpty(t, contentsOf(t, f.fs, path.Join("db", blob)))
-	require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
+	for name, damage := range map[string]func(f *damageFixture, blob string){
+		"flipped byte": func(f *damageFixture, blob string) { flipByte(f.t, f.fs, blob, inData) },
+		// The error has the offset of the read, which starts at the header.
+		"bad sector": func(f *damageFixture, blob string) { f.opts.FS = badSectorFS{f.fs, blob, 10_000, 10_001} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newDamageFixture(t, engine.Leveled)
+			f.opts.MinBlobSize = 20_000
+			f.reopen(func() {})
+			f.flush(0, 1, 10_000)
+			f.flush(0, 60, 20_000)
+			require.NoError(t, f.Compact(nil, nil))
+			_, blob := f.newest()
+			f.reopen(func() { damage(f, blob) })
+			require.Len(t, f.unreadable(), 1)
+			before := matching(t, f.fs, "db", "*.sst")
+			require.Greater(t, len(before), 2)
+			require.NoError(t, f.RepairFiles(t.Context(), nil))
+			f.reopen(func() {})
+			after := matching(t, f.fs, "db", "*.sst")
+			require.Len(t, slices.DeleteFunc(before, func(name string) bool { return slices.Contains(after, name) }), 1)
+			require.NotEmpty(t, contentsOf(t, f.fs, path.Join("db", blob)))
+			require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
+		})
+	}
 }
 
 // The only block of a small table spans all keys, but holds just a few of them.
@@ -281,9 +289,8 @@ func TestChangedBlobHeader(t *testing.T) {
 			fileDamage{"db/" + name, compressionOffset, 1}.apply(t, f.fs)
 			if when == "after a repair and a reopen" {
 				f.reopen(func() {})
-			} else {
-				require.ErrorIs(t, second(f.Backup(t.Context(), "backups")), engine.ErrCorruption)
 			}
+			require.ErrorIs(t, second(f.Backup(t.Context(), "backups")), engine.ErrCorruption)
 			require.Equal(t, lost, repair())
 			require.NotContains(t, f.LiveFiles(), name)
 		})

@@ -29,6 +29,10 @@ type ReaderOptions struct {
 // AnyFamily makes Open accept a file of any column family.
 const AnyFamily = math.MaxUint32
 
+// ErrWrongCompression means that the header of a file, which has no checksum, names the wrong
+// compression type. Its records may still decode, but none of its values can be read.
+var ErrWrongCompression = errors.New("wrong compression type")
+
 // Reader reads one blob file.
 type Reader struct {
 	file        vfs.File
@@ -189,7 +193,7 @@ func (r *Reader) CheckIndex(key []byte, x Index) error {
 	case x.Size > block.MaxSize:
 		return corrupt.Errorf(r.name, int64(x.Offset), "blob value of %d bytes exceeds the limit of %d", x.Size, block.MaxSize)
 	case x.Compression != r.compression:
-		return corrupt.Errorf(r.name, 0, "blob index has compression type %v, but the file header has %v", x.Compression, r.compression)
+		return corrupt.Errorf(r.name, 0, "%w: the header has %v, but a blob index has %v", ErrWrongCompression, r.compression, x.Compression)
 	}
 	// The header has no checksum, so only an index that agrees with it proves the type intact.
 	if err := r.compression.CheckReadable(); err != nil {

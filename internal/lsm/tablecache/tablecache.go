@@ -280,9 +280,9 @@ func (ts *Cache) Blob(family uint32, num uint64) (*blob.Reader, error) {
 	return r, nil
 }
 
-// CheckBlobHeader reports corruption if fresh, a new reader of blob file num, has another
-// compression type than the cached reader. It returns nil if none is cached. The header has no
-// checksum, and references are checked only against the cached one.
+// CheckBlobHeader reports corruption if the compression type of fresh, a new reader of blob file
+// num, differs from that of the cached reader. It returns nil if no reader is cached. The header
+// has no checksum, and references are checked only against the cached reader.
 func (ts *Cache) CheckBlobHeader(num uint64, fresh *blob.Reader) error {
 	s, ok := ts.blobs.Load(num)
 	if !ok {
@@ -290,7 +290,7 @@ func (ts *Cache) CheckBlobHeader(num uint64, fresh *blob.Reader) error {
 	}
 	if r := s.(*slot[blob.Reader]).ready.Load(); r != nil && r.Compression() != fresh.Compression() {
 		name := filename.Base(filename.Blob, num)
-		return corrupt.Errorf(name, 0, "the compression type in the header has changed from %v to %v", r.Compression(), fresh.Compression())
+		return corrupt.Errorf(name, 0, "%w: the header has changed from %v to %v", blob.ErrWrongCompression, r.Compression(), fresh.Compression())
 	}
 	return nil
 }
