@@ -192,7 +192,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupdir.Ca
 				return backupdir.File{}, err
 			}
 			defer r.Release()
-			return w.storeTable(r.File(), t, checkBlobCompression(db.tables, v))
+			return w.storeTable(r.File(), t)
 		})
 		if err != nil {
 			return err
@@ -232,13 +232,12 @@ func (w *backupWriter) storeTempTable(t *manifest.Table, c *backupdir.Catalog) e
 		return err
 	}
 	defer f.Close()
-	stored, err := w.storeTable(f, t, func(ikey.Key, []byte) error { return nil })
+	stored, err := w.storeTable(f, t)
 	c.Add(stored)
 	return err
 }
 
-// storeTable stores a table, and calls check for each point entry of the copy.
-func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table, check func(ikey.Key, []byte) error) (backupdir.File, error) {
+func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupdir.File, error) {
 	name := filename.Base(filename.Table, t.Num)
 	return w.dir.Store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
 		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq, Orders: []*ikey.Order{t.Order}})
@@ -246,33 +245,23 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table, check func(ik
 			return err
 		}
 		defer r.Close()
-		_, err = r.VerifyEach(w.ctx, check)
+		_, err = r.Verify(w.ctx)
 		return err
 	})
-}
-
-// checkBlobCompression returns a function that compares the references in an entry of v with the
-// headers of their blob files. storeBlob reports any other problem of such a file.
-func checkBlobCompression(ts *tablecache.Cache, v *manifest.Version) func(ikey.Key, []byte) error {
-	var refs []blob.Index
-	return func(key ikey.Key, value []byte) (err error) {
-		refs, err = blob.References(refs[:0], key.Kind(), value)
-		for _, idx := range refs {
-			r, err := ts.Blob(v.ID, idx.File)
-			if err == nil {
-				err = r.CheckIndex(key.User, idx)
-			}
-			if errors.Is(err, blob.ErrWrongCompression) {
-				return err
-			}
-		}
-		return err
-	}
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
 func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupdir.File, error) {
 	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
+	repaired, err := repairedBlobs(ts.FS, ts.Dir)
+	if err != nil {
+		return backupdir.File{}, err
+	}
+	if slices.Contains(repaired, b.Num) {
+		// The repair may have left a bad sector, which the copy replaces with zeros. verifyRecords
+		// rejects the copy if they are in a live record.
+		src = tablecache.ZeroFillFile{SectorFile: tablecache.SectorFile{File: src, Base: name}}
+	}
 	return w.dir.Store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
 		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: v.ID})
 		if err != nil {
@@ -282,9 +271,44 @@ func (w *backupWriter) storeBlob(src vfs.File, ts *tablecache.Cache, v *manifest
 		if err := ts.CheckBlobHeader(b.Num, r); err != nil {
 			return err
 		}
-		if err := verifyRecords(w.ctx, ts, v, b.Num, r, dead); err != nil {
+		err = checkOneReference(ts, v, b.Num, r)
+		if err == nil {
+			err = verifyRecords(w.ctx, ts, v, b.Num, r, dead)
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", name, err) // the error names only the copy
 		}
 		return nil
 	})
+}
+
+// checkOneReference compares the compression type in the header of blob file num with that of a
+// reference in v, because the header has no checksum. It checks nothing unless a table is known to
+// refer to the file. RocksDB's manifest names only the oldest blob file of each table.
+func checkOneReference(ts *tablecache.Cache, v *manifest.Version, num uint64, r *blob.Reader) error {
+	tables := slices.Concat(v.Levels[:]...)
+	i := slices.IndexFunc(tables, func(t *manifest.Table) bool {
+		return t.OldestBlob == num || slices.ContainsFunc(t.Stats.BlobRefs, func(ref manifest.BlobRef) bool { return ref.Num == num })
+	})
+	if i < 0 {
+		return nil
+	}
+	it, err := ts.NewIterator(tables[i], sstable.IterOptions{NoFill: true})
+	if err != nil {
+		return err
+	}
+	defer it.Close()
+	for ok := it.First(); ok; ok = it.Next() {
+		refs, _ := blob.References(nil, it.Key().Kind(), it.Value()) // skip entries of an unknown format
+		for _, idx := range refs {
+			if idx.File != num {
+				continue
+			}
+			if err := r.CheckIndex(it.Key().User, idx); errors.Is(err, blob.ErrWrongCompression) {
+				return err
+			}
+			return nil
+		}
+	}
+	return it.Err()
 }

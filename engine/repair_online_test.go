@@ -155,6 +155,7 @@ func TestRepairFilesRewritesOneReferrer(t *testing.T) {
 			_, blob := f.newest()
 			f.reopen(func() { damage(f, blob) })
 			require.Len(t, f.unreadable(), 1)
+			require.ErrorIs(t, second(f.Backup(t.Context(), "backups")), engine.ErrCorruption)
 			before := matching(t, f.fs, "db", "*.sst")
 			require.Greater(t, len(before), 2)
 			require.NoError(t, f.RepairFiles(t.Context(), nil))
@@ -163,6 +164,8 @@ func TestRepairFilesRewritesOneReferrer(t *testing.T) {
 			require.Len(t, slices.DeleteFunc(before, func(name string) bool { return slices.Contains(after, name) }), 1)
 			require.NotEmpty(t, contentsOf(t, f.fs, path.Join("db", blob)))
 			require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
+			require.NoError(t, second(f.Backup(t.Context(), "backups")))
+			require.NoError(t, second(engine.Restore(t.Context(), "backups", 0, "restored", f.opts)))
 		})
 	}
 }
@@ -284,6 +287,7 @@ func TestChangedBlobHeader(t *testing.T) {
 			}
 			require.NoError(t, f.Verify(t.Context())) // caches the intact header
 			require.Contains(t, f.LiveFiles(), name)
+			require.NoError(t, second(f.Backup(t.Context(), "backups"))) // the next one copies no table
 
 			const compressionOffset = 13
 			fileDamage{"db/" + name, compressionOffset, 1}.apply(t, f.fs)

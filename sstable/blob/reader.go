@@ -29,8 +29,9 @@ type ReaderOptions struct {
 // AnyFamily makes Open accept a file of any column family.
 const AnyFamily = math.MaxUint32
 
-// ErrWrongCompression means that the header of a file, which has no checksum, names the wrong
-// compression type. Its records may still decode, but none of its values can be read.
+// ErrWrongCompression means that a file's header, which has no checksum, names the wrong
+// compression type. The records may still decode. A Reader rejects their values, but Salvage can
+// read them.
 var ErrWrongCompression = errors.New("wrong compression type")
 
 // Reader reads one blob file.
