@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -181,7 +182,7 @@ func (c *catchUp) runStep(f *Family, pick func(*manifest.Version) *compaction.Pl
 		cost += plan.Bytes()
 		_ = db.recoverManifestWrite() // the next open would report a torn edit; it copes if this fails too
 	}
-	if err != nil && !db.damage.reportCorruption(err) { // the next plan avoids a corrupt file
+	if err != nil && !errors.Is(err, errDamageRecorded) {
 		db.log.Warn("cannot compact while opening or closing the database; leaving the work for later", "family", f.meta.Name, "err", err)
 		return cost, false
 	}

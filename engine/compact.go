@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -107,7 +108,7 @@ func (f *Family) runAutomatic(j compactionJob) error {
 	if err == nil || !f.db.set.HasFamily(f.meta.ID) {
 		return nil
 	}
-	if f.db.damage.reportCorruption(err) { // no plan reads that file again
+	if errors.Is(err, errDamageRecorded) {
 		notify(f.db, f.db.opts.Events.BackgroundError, err)
 		return nil
 	}
@@ -121,6 +122,10 @@ func (db *DB) backgroundError(err error, first bool) {
 	}
 	notify(db, db.opts.Events.BackgroundError, classify(err))
 }
+
+// errDamageRecorded matches the error of a compaction that has found a damaged input. No plan reads
+// that file again, so the next compaction can start at once.
+var errDamageRecorded = errors.New("the damaged file has been recorded")
 
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
 func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
@@ -137,6 +142,12 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}()
 	defer j.version.Unref()
 	defer f.reservations.Release(plan)
+	// Until a damaged input is recorded, the reservation keeps other plans and a repair from it.
+	defer func() {
+		if err != nil && db.damage.reportCorruption(err) {
+			err = dberr.Wrap(errDamageRecorded, err, err.Error())
+		}
+	}()
 	task := db.throughput.BeginCompaction(plan)
 	defer func() { db.throughput.End(task, 0, err) }()
 	if err := db.recoverManifestWrite(); err != nil {
@@ -173,9 +184,8 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }
 	res, err := db.runCompaction(ctx, env, plan)
 	if err != nil {
-		err = cmp.Or(db.panicked.err(), err)
-		// The reservation keeps the plan from being picked again until the file is recorded.
-		if err = classify(err); !db.damage.reportCorruption(err) && errors.Is(err, ErrUnsupported) {
+		err = classify(cmp.Or(db.panicked.err(), err))
+		if errors.Is(err, ErrUnsupported) {
 			db.damage.reportUnsupported(ctx, j.version, plan)
 		}
 		return err

@@ -130,7 +130,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		f.probe(manual)
 		reschedule := db.scheduler.noteSchedules()
 		plan, err := f.runManual(ctx, pick, installed)
-		failed := err != nil && !db.damage.reportCorruption(err) // the next plan avoids a corrupt file
+		failed := err != nil && !errors.Is(err, errDamageRecorded)
 		if plan != nil && !failed {
 			reschedule()
 		}

@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -9,7 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -450,4 +453,42 @@ func TestRepairFilesRestoresIngestedSeq(t *testing.T) {
 	require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
 	require.NoError(t, errors.Join(db.RepairFiles(t.Context(), nil), db.Verify(t.Context()), db.Close()))
 	requireStored(t, "db", fs, "a=2")
+}
+
+// freeHookFS calls hook before each measurement of the free space.
+type freeHookFS struct {
+	vfs.FS
+	hook func()
+}
+
+func (f freeHookFS) Free(dir string) (int64, error) {
+	f.hook()
+	return f.FS.Free(dir)
+}
+
+// A compaction has failed on a damaged table, and a repair removes the table before the compaction
+// returns. An error would delay other compactions, and fail the writes that wait for them.
+func TestRepairFilesOvertakesFailedCompaction(t *testing.T) {
+	mem := vfs.NewMem()
+	var db *engine.DB
+	var found atomic.Bool
+	repairErr := errors.New("the repair has not run")
+	opts := small(freeHookFS{mem, func() {
+		if found.Swap(false) {
+			repairErr = db.RepairFiles(context.Background(), nil)
+			synctest.Wait() // until the table is deleted
+		}
+	}}).NoSurveys()
+	opts.Events = &engine.Events{Corruption: func(engine.CorruptionInfo) { found.Store(true) }}
+	synctest.Test(t, func(t *testing.T) { // nothing else measures the space while the clock stands still
+		db = open(t, "db", opts)
+		defer db.Close()
+		db.PauseCompactions()
+		put(t, db, "a=1")
+		require.NoError(t, db.Flush())
+		synctest.Wait()
+		fileDamage{filesLike(t, mem, "db", "*.sst")[0], 0, 1}.apply(t, mem)
+		require.NoError(t, db.PickPurge()())
+		require.NoError(t, repairErr)
+	})
 }
