@@ -2,12 +2,12 @@ package observe
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +20,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 )
+
+var update = flag.Bool("update", false, "rewrite docs/reference/metrics.md")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -208,35 +210,51 @@ func TestOperations(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(1000, func() { operations.Done(Get, Quorum, OK, time.Millisecond) }))
 }
 
-// TestDocs checks that the documentation has exactly one row for each metric, and that the names
-// pass Prometheus's linter.
+const referenceIntro = `# Metrics
+
+<!-- Generated from the help strings of the metrics. Do not edit.
+     To regenerate: go test ./distrib/node/internal/monitor/observe -run TestDocs -update -->
+
+[Monitoring](../operating/monitoring.md#metrics) explains how to scrape these metrics, and lists the
+values of their labels.
+
+| Name | Type | Labels | Description |
+|---|---|---|---|
+`
+
+// TestDocs checks that docs/reference/metrics.md matches the metrics, that their names pass
+// Prometheus's linter, and that the monitoring guide names the values of the operations' labels.
 func TestDocs(t *testing.T) {
+	const path = "../../../../../docs/reference/metrics.md"
 	r, operations := fullRegistry()
 	operations.Done(Get, Quorum, OK, time.Millisecond)
 	families, err := r.Gather()
 	require.NoError(t, err)
-	want := map[string]bool{}
-	for _, f := range families {
-		labels := []string{}
-		for _, l := range f.Metric[0].Label {
-			labels = append(labels, "`"+l.GetName()+"`")
-		}
-		want[fmt.Sprintf("| `%s` | %s | %s | %s |", f.GetName(), strings.ToLower(f.GetType().String()), strings.Join(labels, ", "), f.GetHelp())] = true
-	}
 	problems, err := promlint.NewWithMetricFamilies(families).Lint()
 	require.NoError(t, err)
 	require.Empty(t, problems)
 
-	b, err := os.ReadFile("../../../../../docs/operating/monitoring.md")
-	require.NoError(t, err)
-	for _, row := range regexp.MustCompile("(?m)^\\| `cambium_.*$").FindAllString(string(b), -1) {
-		require.True(t, want[row], "this row matches no metric:\n%s", row)
-		delete(want, row)
+	var want strings.Builder
+	want.WriteString(referenceIntro)
+	for _, f := range families {
+		var labels []string
+		for _, l := range f.Metric[0].Label {
+			labels = append(labels, "`"+l.GetName()+"`")
+		}
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s |\n", f.GetName(), strings.ToLower(f.GetType().String()), strings.Join(labels, ", "), f.GetHelp())
 	}
-	require.Empty(t, want, "these metrics are not documented")
+	if *update {
+		require.NoError(t, os.WriteFile(path, []byte(want.String()), 0o644))
+	}
+	got, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, want.String(), string(got), "%s is stale: rerun this test with -update", path)
+
+	guide, err := os.ReadFile("../../../../../docs/operating/monitoring.md")
+	require.NoError(t, err)
 	for _, of := range [][]string{kinds[:], levels[:], outcomes[:]} {
 		for _, word := range of {
-			require.Contains(t, string(b), "`"+word+"`")
+			require.Contains(t, string(guide), "`"+word+"`")
 		}
 	}
 }

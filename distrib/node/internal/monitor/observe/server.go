@@ -10,7 +10,7 @@
 // The package also limits the rate of log messages (see LogLimiter).
 //
 // The package depends on no node component. It reads all values through the callbacks in Sources.
-// TestDocs checks that docs/operating/monitoring.md lists every metric.
+// TestDocs generates docs/reference/metrics.md from the help strings of the metrics.
 //
 // All methods are safe for concurrent use.
 package observe
