@@ -5,14 +5,7 @@
 //	kvnode start --name n1 --dir data/n1 --listen 127.0.0.1:7800 --bootstrap-expect 1
 //	kvnode start --name n2 --dir data/n2 --listen 127.0.0.1:7810 --join 127.0.0.1:7800
 //
-// Exit codes:
-//
-//	0  success, including a shutdown after SIGTERM or an interrupt
-//	2  invalid command line or configuration
-//	3  the node failed to start or to shut down cleanly
-//	6  another process has locked the node's directory
-//
-// The demo has its own exit codes. See kvnode demo --help.
+// docs/reference/kvnode.md describes the commands and their exit codes.
 package main
 
 import (
@@ -54,17 +47,33 @@ func disableProxies() error {
 	return errors.Join(os.Setenv("NO_PROXY", "*"), os.Setenv("no_proxy", "*"))
 }
 
-// run executes one command line and returns the exit code.
-func run(ctx context.Context, args []string) int {
-	parsed := false
+// rootCommand returns the tree of commands. It sets *parsed once the command line has been parsed.
+func rootCommand(parsed *bool) *cobra.Command {
 	root := &cobra.Command{
 		Use: "kvnode", Short: "run a Cambium cluster node", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
+		Long: `Runs a node of a Cambium cluster, or a local demo cluster.
+
+The commands start, config validate and config show accept every setting of a node
+as a flag. docs/reference/config.md lists the settings.
+
+Exit codes, except for the demo:
+  0  success, including a shutdown after SIGTERM or an interrupt
+  2  invalid command line or configuration
+  3  the node failed to start or to shut down cleanly
+  6  another process has locked the node's directory`,
 		PersistentPreRunE: func(*cobra.Command, []string) error {
-			parsed = true
+			*parsed = true
 			return disableProxies()
 		},
 	}
 	root.AddCommand(startCommand(), configCommand(), demoCommand(), scriptWorkerCommand())
+	return root
+}
+
+// run executes one command line and returns the exit code.
+func run(ctx context.Context, args []string) int {
+	parsed := false
+	root := rootCommand(&parsed)
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
 	if err == nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/cmd/kvnode/internal/demo"
 )
 
-var update = flag.Bool("update", false, "update the expected output in the scripts")
+var update = flag.Bool("update", false, "update the expected output in the scripts, and docs/reference/kvnode.md")
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"kvnode": main})

@@ -58,7 +58,7 @@ const defaultOrigin = "default"
 //
 // The error lists every invalid setting with its source and its valid range. LoadConfig does not
 // read the certificates. The Logger of the result writes text to standard error, at the level that
-// log.level selects. LoadConfig ignores a setting that has been removed, and logs a warning there.
+// log.level selects.
 func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 	env := map[string]string{}
 	for _, e := range environ {

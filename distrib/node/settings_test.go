@@ -125,11 +125,8 @@ hints:
   bytes: 2GiB
 '''
 
-| Command | Purpose |
-|---|---|
-| 'kvnode config init [FILE]' | Writes a file that describes every setting. |
-| 'kvnode config validate --config FILE' | Checks the settings, the certificates and the available memory. Warns if a node with an empty directory could not start with them. |
-| 'kvnode config show --origin' | Prints the effective settings and the source of each. |
+[The 'kvnode config' commands](kvnode.md#kvnode-config) write a template of this file, validate the
+settings and print them.
 
 A Go program passes the same settings to 'node.Start' in a 'node.Config', or reads them with
 'node.LoadConfig'.

@@ -91,7 +91,7 @@ func TestLinkedHeadingsExist(t *testing.T) {
 // TestDocumentLength limits the words on the hand-written pages. Only the output of programs is
 // exempt.
 func TestDocumentLength(t *testing.T) {
-	generated := regexp.MustCompile(`docs/(results/|cluster/consistency\.md|reference/(config|metrics|kvctl|kvbench)\.md)`)
+	generated := regexp.MustCompile(`docs/(results/|cluster/consistency\.md|reference/(config|metrics|kvnode|kvctl|kvbench)\.md)`)
 	texts, total, firstPath := documents(t), 0, 0
 	for name, text := range texts {
 		if !generated.MatchString(filepath.ToSlash(name)) {
