@@ -88,8 +88,8 @@ func TestLinkedHeadingsExist(t *testing.T) {
 	}
 }
 
-// TestDocumentLength limits the words on the hand-written pages. Only the output of programs is
-// exempt.
+// TestDocumentLength limits the words on the hand-written pages. It exempts the pages that tests
+// generate, and the results of measurements.
 func TestDocumentLength(t *testing.T) {
 	generated := regexp.MustCompile(`docs/(results/|cluster/consistency\.md|reference/(config|metrics|kvnode|kvctl|kvbench)\.md)`)
 	texts, total, firstPath := documents(t), 0, 0
@@ -103,7 +103,7 @@ func TestDocumentLength(t *testing.T) {
 		firstPath += len(strings.Fields(texts[filepath.Join(root, name)]))
 	}
 	t.Logf("%d words in total, %d on the path to a secured cluster with backups", total, firstPath)
-	require.LessOrEqual(t, total, 70_000)
+	require.LessOrEqual(t, total, 60_000)
 	require.LessOrEqual(t, firstPath, 5_000)
 }
 
