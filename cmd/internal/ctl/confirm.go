@@ -22,19 +22,13 @@ func checkConfirmable(op string, confirmed bool) error {
 // confirm asks a question about a deletion, and returns an error unless the user agrees.
 func (a *app) confirm(ctx context.Context, question string) error {
 	fmt.Fprintf(a.stderr, "%s [y/N] ", question)
-	answer := make(chan string, 1)
-	go func() { // a read from a terminal cannot be cancelled
-		line, _ := bufio.NewReader(os.Stdin).ReadString('\n')
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
-	select {
-	case <-ctx.Done():
+	line, _ := bufio.NewReader(cli.Interruptible(ctx, os.Stdin)).ReadString('\n')
+	if err := ctx.Err(); err != nil {
 		fmt.Fprintln(a.stderr)
-		return ctx.Err()
-	case line := <-answer:
-		if line != "y" && line != "yes" {
-			return usagef("not confirmed; nothing was deleted")
-		}
-		return nil
+		return err
 	}
+	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
+		return usagef("not confirmed; nothing was deleted")
+	}
+	return nil
 }

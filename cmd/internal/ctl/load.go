@@ -82,7 +82,7 @@ func (a *app) withLoader(ctx context.Context, path string, do func(l *loader) er
 	l := &loader{name: path, result: loadResult{Op: "load", File: path}}
 	if path == "-" {
 		l.name = "stdin"
-		l.src, err = dataset.Read(l.name, interruptible(ctx, os.Stdin))
+		l.src, err = dataset.Read(l.name, cli.Interruptible(ctx, os.Stdin))
 	} else {
 		l.src, err = dataset.Open(path)
 	}
@@ -103,17 +103,6 @@ func (a *app) withLoader(ctx context.Context, path string, do func(l *loader) er
 	}
 	l.result.Elapsed = time.Since(start).Seconds()
 	return a.printer(false).Report(&l.result)
-}
-
-// interruptible returns a reader of r that fails once ctx is done, even if r is blocked.
-func interruptible(ctx context.Context, r io.Reader) io.Reader {
-	out, in := io.Pipe()
-	context.AfterFunc(ctx, func() { in.CloseWithError(ctx.Err()) })
-	go func() {
-		_, err := io.Copy(in, r)
-		in.CloseWithError(err)
-	}()
-	return out
 }
 
 // A batch ends as soon as it reaches either limit.

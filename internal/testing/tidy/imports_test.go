@@ -176,7 +176,7 @@ var allowed = map[string][]string{
 	"cmd/internal/helpdoc":     {},
 	"cmd/internal/install":     {},
 	"cmd/internal/backup":      {"distrib", "distrib/api", "distrib/client", "internal/tool/cli", "internal/base/vfs", "internal/base/zstd"},
-	"cmd/kvnode/internal/demo": {"cmd/internal/ctl", "distrib", "distrib/api", "internal/tool/freeport", "internal/tool/proc"},
+	"cmd/kvnode/internal/demo": {"cmd/internal/ctl", "distrib", "distrib/api", "internal/tool/cli", "internal/tool/freeport", "internal/tool/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/tool/cli", "internal/base/corrupt", "internal/lsm/filename", "internal/lsm/manifest", "internal/lsm/record", "internal/base/vfs",
 		"cmd/internal/importspec",

@@ -1,5 +1,6 @@
 // Package cli holds the terminal helpers that kvctl, kvnode and kvbench share: aligned tables,
-// byte sizes, number formatting, a progress bar, usage errors and the version string.
+// byte sizes, number formatting, a progress bar, interruptible input, usage errors and the version
+// string.
 //
 //	g := cli.NewGrid(0) // left-align column 0 and right-align the others
 //	g.Row("level", "tables", "size")

@@ -9,32 +9,27 @@ import (
 	"os/signal"
 	"strings"
 
-	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
 	"github.com/cambiumdb/cambium/cmd/internal/ctl"
+	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
 // interact reads and runs statements from a terminal until \quit, Ctrl-D, Ctrl-C at the prompt
 // or the end of ctx. While a statement runs, Ctrl-C interrupts only that line.
 func (s *shell) interact(ctx context.Context, in *os.File) error {
-	wake, waker, err := os.Pipe()
-	if err != nil {
-		return err
-	}
-	defer wake.Close()
-	defer context.AfterFunc(ctx, func() { _ = waker.Close() })()
-	// Take SIGINT over from the program, which would stop the cluster.
+	// Take SIGINT over from the program, which would stop the cluster. Its handler cannot be
+	// restored, and is not needed again because the demo shuts down when the shell ends.
 	signal.Reset(os.Interrupt)
 	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 	lines := term.NewTerminal(struct {
 		io.Reader
 		io.Writer
-	}{&interruptible{in, wake}, s.out}, "> ")
+	}{cli.Interruptible(ctx, in), s.out}, "> ")
 	lines.AutoCompleteCallback = complete
 	for ctx.Err() == nil {
 		line, err := readLine(lines, in)
-		if errors.Is(err, io.EOF) {
+		if errors.Is(err, io.EOF) || ctx.Err() != nil {
 			s.printf("\n")
 			return context.Cause(ctx)
 		}
@@ -109,24 +104,4 @@ func complete(line string, pos int, key rune) (string, int, bool) {
 		return line, pos, false
 	}
 	return line[:start] + found + line[pos:], start + len(found), true
-}
-
-// interruptible reads from file, and returns io.EOF once wake is readable or closed. A plain read
-// from a terminal cannot be cancelled and would outlive the demo.
-type interruptible struct{ file, wake *os.File }
-
-func (r *interruptible) Read(b []byte) (int, error) {
-	fds := []unix.PollFd{{Fd: int32(r.file.Fd()), Events: unix.POLLIN}, {Fd: int32(r.wake.Fd()), Events: unix.POLLIN}}
-	for {
-		_, err := unix.Poll(fds, -1)
-		switch {
-		case errors.Is(err, unix.EINTR):
-		case err != nil:
-			return 0, err
-		case fds[1].Revents != 0:
-			return 0, io.EOF
-		case fds[0].Revents != 0:
-			return r.file.Read(b)
-		}
-	}
 }
