@@ -28,6 +28,8 @@ The demo also prints the address of a web console, which can kill and partition 
 
   kvnode demo --exec 'put a 1; \kill 3; put a 2; \start 3; \wait; get a --at 3'
 
+With --exec, watch and top run until the demo is interrupted. top --once prints one sample.
+
 Exit codes with --exec: 0 success; 1 key not found, or compare-and-swap failed;
 2 usage error; 3 unavailable; 4 outcome unknown; 130 interrupted.`,
 		Args: cobra.NoArgs,

@@ -43,7 +43,7 @@ type app struct {
 // run executes one command line and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
 	root := a.rootCommand()
-	root.SetArgs(args)
+	root.SetArgs(append([]string{}, args...)) // cobra replaces nil with os.Args
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
 	cmd, err := root.ExecuteContextC(ctx)
@@ -83,6 +83,15 @@ Exit codes
   8    kvctl doctor found a critical problem
   130  interrupted`
 
+// nodeHelp replaces longHelp if Options.Node is set.
+const nodeHelp = `These commands of kvctl operate on the demo's cluster. Add --at N to send a command to
+node N. \help lists the commands that control the nodes and the network.
+
+The commands on local files, such as db and backup, need the program bin/kvctl. So do the
+flags and environment variables that the topic connecting describes.
+
+A key or value that starts with - must follow --, as in: cas --old 0 -- counter -1`
+
 const dbHelp = `get, scan, info, lsm, check, explain, families and backup only read the database. They need
 no write permission, and work while another process has it open. The commands that modify
 a database, and checkpoint and repair --dry-run, exit with 6 in that case.
@@ -114,8 +123,15 @@ func (a *app) rootCommand() *cobra.Command {
 	_ = root.RegisterFlagCompletionFunc("output",
 		cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
-	if a.conn.node == "" {
-		root.AddCommand(a.fileCommands()...)
+	if a.conn.node != "" {
+		root.Long = nodeHelp
+		root.CompletionOptions.DisableDefaultCmd = true
+	}
+	for _, cmd := range a.fileCommands() {
+		if a.conn.node != "" {
+			cmd = a.unavailableCommand(cmd.Name())
+		}
+		root.AddCommand(cmd)
 	}
 	root.AddCommand(a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
 	keyCommands := []*cobra.Command{
@@ -144,6 +160,16 @@ func (a *app) fileCommands() []*cobra.Command {
 	manifest := a.group("manifest", "inspect a manifest file", "")
 	manifest.AddCommand(a.manifestDumpCommand())
 	return []*cobra.Command{db, sst, wal, manifest, a.certCommand(), a.clusterBackupCommand()}
+}
+
+// unavailableCommand returns the hidden command that replaces a file command if Options.Node is
+// set.
+func (a *app) unavailableCommand(name string) *cobra.Command {
+	text := "kvctl " + name + " uses local files, so it needs the program bin/kvctl: run it in another terminal"
+	return &cobra.Command{Use: name, Long: text, Hidden: true, DisableFlagParsing: true, RunE: func(*cobra.Command, []string) error {
+		a.argsAccepted = true
+		return usagef("%s", text)
+	}}
 }
 
 // group returns a command that only contains subcommands. Run on its own, it prints its help.

@@ -11,6 +11,7 @@ package ctl
 import (
 	"context"
 	"io"
+	"time"
 
 	"github.com/cambiumdb/cambium/cmd/internal/backup"
 	"github.com/cambiumdb/cambium/cmd/internal/importspec"
@@ -29,8 +30,11 @@ type Options struct {
 
 	// Node, if set, replaces --endpoint with the IP address and port of a node without TLS. The
 	// commands on keys send all requests to that node, even if it is not a replica. Run then
-	// ignores the environment, and offers only the NodeCommands.
+	// ignores the environment, has no flags for TLS, and offers only the NodeCommands.
 	Node string
+
+	// Timeout, if set, replaces the default of --timeout.
+	Timeout time.Duration
 
 	// Import and OpenS3 need large libraries, so the program supplies them. They may be nil
 	// if Node is set.
@@ -41,7 +45,7 @@ type Options struct {
 // Run executes one command line, without the program's name, and returns the exit code.
 func Run(ctx context.Context, args []string, o Options) int {
 	a := &app{stdout: o.Stdout, stderr: o.Stderr, importDB: o.Import, openS3: o.OpenS3}
-	a.conn.node = o.Node
+	a.conn = connection{node: o.Node, timeout: o.Timeout}
 	return a.run(ctx, args)
 }
 
@@ -49,7 +53,7 @@ func Run(ctx context.Context, args []string, o Options) int {
 func NodeCommands() (names []string) {
 	a := &app{conn: connection{node: "any"}}
 	for _, cmd := range a.rootCommand().Commands() {
-		if cmd.Runnable() {
+		if cmd.IsAvailableCommand() {
 			names = append(names, cmd.Name())
 		}
 	}

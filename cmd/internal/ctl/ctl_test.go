@@ -4,11 +4,32 @@ import (
 	"context"
 	"io"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
+
+func TestNodeOption(t *testing.T) {
+	run := func(want int, args ...string) string {
+		var out strings.Builder
+		code := Run(t.Context(), args, Options{Stdout: &out, Stderr: &out, Node: "127.0.0.1:1", Timeout: 7 * time.Second})
+		require.Equal(t, want, code, "%q: %s", args, out.String())
+		return out.String()
+	}
+	for _, name := range []string{"--endpoint", "--ca", "--cert", "--key"} {
+		require.Contains(t, run(exitUsage, "get", "a", name, "x"), "unknown flag: "+name)
+	}
+	require.Contains(t, run(exitUsage, "db", "info", "--db", "data"), "needs the program bin/kvctl")
+	require.NotContains(t, NodeCommands(), "db")
+	require.Contains(t, NodeCommands(), "put")
+
+	help := run(exitOK)
+	require.Contains(t, help, "(default 7s)")
+	require.NotRegexp(t, `--endpoint|CAMBIUM_|\n  (db|completion) `, help)
+	require.Contains(t, run(exitOK, "help", "put"), "kvctl put KEY VALUE")
+}
 
 // A command that has ended must leave all further input to the demo's shell.
 func TestStdinIsReleased(t *testing.T) {

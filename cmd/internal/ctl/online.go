@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/hex"
@@ -40,13 +41,16 @@ type connection struct {
 
 func (c *connection) bind(f *pflag.FlagSet) {
 	c.flags = f
-	f.StringSliceVar(&c.endpoints, "endpoint", nil, "comma-separated host:port addresses of cluster nodes; one reachable node is enough")
 	f.StringVar(&c.clusterID, "cluster-id", "", "refuse nodes of any other cluster (default: the cluster of the first endpoint that answers)")
 	f.StringVar(&c.namespace, "namespace", "", "namespace for cluster keys")
+	f.DurationVar(&c.timeout, "timeout", cmp.Or(c.timeout, 5*time.Second), "timeout for connecting to a cluster and for each operation")
+	if c.node != "" {
+		return
+	}
+	f.StringSliceVar(&c.endpoints, "endpoint", nil, "comma-separated host:port addresses of cluster nodes; one reachable node is enough")
 	f.StringVar(&c.ca, "ca", "", "certificate file of the cluster's CA; without it, TLS is off")
 	f.StringVar(&c.cert, "cert", "", "client certificate file")
 	f.StringVar(&c.key, "key", "", "private key file for --cert")
-	f.DurationVar(&c.timeout, "timeout", 5*time.Second, "timeout for connecting to a cluster and for each operation")
 	for _, name := range environmentFlags {
 		f.Lookup(name).Usage += " [$" + variableOf(name) + "]"
 	}

@@ -162,7 +162,6 @@ func (f *fakeCluster) kvctl(_ context.Context, args []string, o ctl.Options) int
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.GRPC == o.Node })]
-	args = args[1:] // --timeout
 	fmt.Fprintf(o.Stdout, "%s runs %q\n", n.Name, args)
 	for _, m := range f.nodes {
 		if args[0] == "put" && !connected(n.nodeInfo, m.nodeInfo) {

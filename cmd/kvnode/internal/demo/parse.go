@@ -6,9 +6,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/cambiumdb/cambium/cmd/internal/ctl"
 )
+
+// kvctlCommands caches the names, because cobra never frees the flags of a command tree.
+var kvctlCommands = sync.OnceValue(ctl.NodeCommands)
 
 // statement is a parsed shell command.
 type statement struct {
@@ -92,9 +96,9 @@ func (st *statement) parse(words []string) error {
 	switch {
 	case words[0] == "kvctl": // as in the commands that kvctl's errors suggest
 		return st.parseKvctl(words[1:])
-	case words[0] == "help":
+	case words[0] == "help" && len(words) == 1:
 		words = []string{`\help`}
-	case slices.Contains(ctl.NodeCommands(), words[0]):
+	case words[0] == "help", slices.Contains(kvctlCommands(), words[0]):
 		return st.parseKvctl(words)
 	}
 	i := slices.IndexFunc(verbs, func(v *verb) bool { return v.name == words[0] })

@@ -24,7 +24,7 @@ type shell struct {
 
 	// kvctl is ctl.Run, except in tests.
 	kvctl func(ctx context.Context, args []string, o ctl.Options) int
-	keys  []string // written so far; \wait compares their replicas
+	keys  []string // the results of writtenKey; \wait compares their replicas
 }
 
 // newShell returns a shell that controls nodes and prints to out.
@@ -102,14 +102,15 @@ func (s *shell) runKvctl(ctx context.Context, st *statement) error {
 	if key := writtenKey(st.args); key != "" && !slices.Contains(s.keys, key) {
 		s.keys = append(s.keys, key)
 	}
-	args := append([]string{"--timeout=" + s.requestTimeout.String()}, st.args...)
-	if code := s.kvctl(ctx, args, ctl.Options{Stdout: s.out, Stderr: s.out, Node: s.nodes.List()[node-1].GRPC}); code != exitOK {
+	opts := ctl.Options{Stdout: s.out, Stderr: s.out, Node: s.nodes.List()[node-1].GRPC, Timeout: s.requestTimeout}
+	if code := s.kvctl(ctx, st.args, opts); code != exitOK {
 		return &statementError{code: code}
 	}
 	return nil
 }
 
 // writtenKey returns the key of a put, del or cas if it precedes the flags, and "" otherwise.
+// It disregards --hex and --namespace, with which the result is not the key that was written.
 func writtenKey(args []string) string {
 	if len(args) < 2 || !slices.Contains([]string{"put", "del", "cas"}, args[0]) || strings.HasPrefix(args[1], "-") || len(args[1]) > distrib.MaxKeyBytes {
 		return ""

@@ -7,11 +7,11 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 
 	"golang.org/x/term"
 
-	"github.com/cambiumdb/cambium/cmd/internal/ctl"
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
@@ -84,7 +84,7 @@ func complete(line string, pos int, key rune) (string, int, bool) {
 	start += len(line[start:pos]) - len(strings.TrimLeft(line[start:pos], " "))
 	var found string
 	n := 0
-	names := ctl.NodeCommands()
+	names := slices.Clone(kvctlCommands())
 	for _, v := range verbs {
 		names = append(names, v.name)
 	}

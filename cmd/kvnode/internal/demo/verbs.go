@@ -119,7 +119,10 @@ The shell runs kvctl's commands for a cluster. A write prints nothing if it succ
   cluster status              show the state of the cluster
 
 Add --at N to send a command to node N, and --consistency one, quorum, all or linearizable to
-choose how many replicas must respond. put --help describes put, and kvctl --help lists all commands.
+choose how many replicas must respond. help put describes put, and kvctl --help lists all commands.
+The commands on local files, such as db, need the program bin/kvctl.
+
+watch and top occupy the shell until Ctrl-C, so write from a second terminal. \connect shows how.
 
 These commands control the nodes and the network:
 

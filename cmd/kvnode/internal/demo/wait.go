@@ -148,7 +148,10 @@ func notSeen(views map[int]view, observer int, target nodeInfo, want string) []s
 //   - every node serves reads;
 //   - connected nodes see each other as up and hold no hints for each other;
 //   - if all nodes are connected, no token range awaits repair;
-//   - replicas on the same side hold the same versions of every key that this shell wrote.
+//   - replicas on the same side hold the same versions of the keys in s.keys.
+//
+// The last check covers only writes of the form "put KEY", "del KEY" or "cas KEY", without --hex or
+// --namespace. Any other write may still be in flight to a replica.
 func (s *shell) unconverged(ctx context.Context) (missing []string, err error) {
 	list := s.nodes.List()
 	views, err := s.views(ctx)
@@ -189,7 +192,7 @@ func (s *shell) unconverged(ctx context.Context) (missing []string, err error) {
 }
 
 // divergentKeys returns a message for each replica that disagrees with another on the same side of
-// the partition about a key that this shell wrote.
+// the partition about a key in s.keys.
 func (s *shell) divergentKeys(ctx context.Context) (missing []string, err error) {
 	list := s.nodes.List()
 	for _, key := range s.keys {
