@@ -70,6 +70,8 @@ Results go to stdout, in the format selected by -o. Errors, warnings and progres
 to stderr. Set NO_COLOR to disable color. A key or value that starts with - must
 follow --, as in: kvctl cas --old 0 -- counter -1
 
+kvctl completion bash|zsh|fish|powershell prints a completion script for that shell.
+
 Exit codes
   0    success
   1    the key was not found, or the condition of a write failed
@@ -92,9 +94,10 @@ flags and environment variables that the topic connecting describes.
 
 A key or value that starts with - must follow --, as in: cas --old 0 -- counter -1`
 
-const dbHelp = `get, scan, info, lsm, check, explain, families and backup only read the database. They need
-no write permission, and work while another process has it open. The commands that modify
-a database, and checkpoint and repair --dry-run, exit with 6 in that case.
+const dbHelp = `get, scan, info, lsm, check, explain and backup only read the database, and so does families
+without create or drop. They need no write permission, and work while another process has
+the database open. The commands that modify a database, and checkpoint and repair --dry-run,
+exit with 6 in that case.
 
 --cf selects a column family. Without it, a command on keys uses the family default. The
 commands on the whole database, such as check and backup, cover all families. To export a
@@ -149,7 +152,8 @@ func (a *app) rootCommand() *cobra.Command {
 // fileCommands returns the commands that read or write local files.
 func (a *app) fileCommands() []*cobra.Command {
 	db := a.group("db", "read and write a local database directory", dbHelp)
-	db.PersistentFlags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
+	db.PersistentFlags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false,
+		"open the database even if RocksDB may have changed merged values; see docs/engine/merge-operators.md")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand(),
 		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand(), a.importCommand(), a.familiesCommand())
@@ -251,10 +255,16 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 	}
 }
 
+// requireFlag makes a flag of cmd mandatory, and says so in its help.
+func requireFlag(cmd *cobra.Command, name string) {
+	_ = cmd.MarkFlagRequired(name)
+	cmd.Flags().Lookup(name).Usage += " (required)"
+}
+
 // dbFlag adds the required --db flag to cmd.
 func (a *app) dbFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&a.db, "db", "", "database directory")
-	_ = cmd.MarkFlagRequired("db")
+	requireFlag(cmd, "db")
 	_ = cmd.MarkFlagDirname("db")
 }
 

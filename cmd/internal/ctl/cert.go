@@ -78,7 +78,7 @@ func (a *app) createNodeCommand() *cobra.Command {
 		})
 	leafFlags(cmd, &o)
 	cmd.Flags().StringSliceVar(&hosts, "host", nil, "comma-separated IP addresses and DNS names of the node")
-	_ = cmd.MarkFlagRequired("host")
+	requireFlag(cmd, "host")
 	return cmd
 }
 
@@ -208,7 +208,7 @@ func caFlags(cmd *cobra.Command, o *certs.Options, valid time.Duration) *pflag.F
 	f := cmd.Flags()
 	f.StringVar(&o.CADir, "ca-dir", "", "directory that contains ca.crt and ca.key")
 	f.DurationVar(&o.Validity, "valid", valid, "validity period of the certificate")
-	_ = cmd.MarkFlagRequired("ca-dir")
+	requireFlag(cmd, "ca-dir")
 	_ = cmd.MarkFlagDirname("ca-dir")
 	return f
 }

@@ -361,7 +361,8 @@ func (a *app) repairCommand() *cobra.Command {
 		})
 	cmd.Flags().BoolVar(&request.All, "all", false, "scrub every node's files, and repair all ranges, not only the dirty ones")
 	cmd.Flags().BoolVar(&request.AcceptLoss, "accept-loss", false,
-		"serve damaged ranges again although too few healthy replicas remain; their keys may be missing or outdated")
+		"serve damaged ranges again although too few healthy replicas remain; their keys may be missing or outdated; "+
+			"see docs/operating/runbook.md#corrupt-file")
 	return cmd
 }
 

@@ -234,7 +234,7 @@ func (a *app) clusterBackupPruneCommand() *cobra.Command {
 			return &prunedClusterBackups{pruned}, nil
 		})
 	cmd.Flags().IntVar(&keep, "keep", 0, "keep this many of the newest intact backups of each cluster")
-	_ = cmd.MarkFlagRequired("keep")
+	requireFlag(cmd, "keep")
 	return cmd
 }
 

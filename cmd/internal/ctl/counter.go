@@ -142,7 +142,7 @@ func (a *app) counterCreateCommand() *cobra.Command {
 			return a.printer(false).Report(&createResult{inspect.NewKey(key), n})
 		})
 	cmd.Flags().IntVar(&shards, "shards", 0, "number of keys over which the counter is split, from 1 to 1024")
-	_ = cmd.MarkFlagRequired("shards")
+	requireFlag(cmd, "shards")
 	return cmd
 }
 

@@ -108,7 +108,7 @@ func (a *app) importCommand() *cobra.Command {
 	a.dbFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "directory of the source, or a bbolt file")
 	cmd.Flags().IntVar(&opts.Backup, "backup", 0, "import this backup of a BackupEngine directory (default: the latest)")
-	_ = cmd.MarkFlagRequired("from")
+	requireFlag(cmd, "from")
 	return cmd
 }
 

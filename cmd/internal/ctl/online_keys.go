@@ -419,7 +419,7 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 		})
 	a.hexFlag(cmd.Flags())
 	op.bind(cmd, "operation ID from the error message of the write")
-	_ = cmd.MarkFlagRequired("op")
+	requireFlag(cmd, "op")
 	return cmd
 }
 

@@ -31,7 +31,9 @@ Replaces the embedded etcd if it has no quorum, lets nodes with emptied disks re
 the data that is left, and raises the fencing versions of all keys.
 
 All other nodes must be running. The command cannot be undone, so run it with --dry-run
-first. It waits until the recovery is complete; interrupting the wait is safe.`, 0,
+first. It waits until the recovery is complete; interrupting the wait is safe.
+
+Before you run it, read docs/operating/runbook.md#lost-etcd-quorum.`, 0,
 		func(ctx context.Context, _ []string) error { return a.recoverCluster(ctx, request) })
 	cmd.Flags().StringSliceVar(&request.Lost, "lost", nil, "nodes that will never come back")
 	cmd.Flags().BoolVar(&request.DryRun, "dry-run", false, "only report what would be lost")

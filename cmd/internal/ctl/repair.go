@@ -18,7 +18,8 @@ func (a *app) dbRepairCommand() *cobra.Command {
 			"damaged files to the subdirectory lost. Lists the key ranges in which keys may be missing, may\n"+
 			"have older values or may have reappeared. Changes nothing if the database is intact.\n\n"+
 			"Exits with 0 if the database is usable afterwards, even if keys were lost. With --dry-run, exits\n"+
-			"with 0 if the repair is possible.", 0,
+			"with 0 if the repair is possible.\n\n"+
+			"Before you run it, read docs/engine/backup-and-repair.md#if-the-database-is-damaged.", 0,
 		func(ctx context.Context, _ []string) error {
 			report, err := engine.RepairWith(ctx, a.db, a.engineOptions(), opts)
 			if errors.Is(err, engine.ErrLocked) {

@@ -100,6 +100,7 @@ The main results of the other commands have these fields:
   del --prefix        op, deleted (a count)
   cas                 op, key, ok, mismatch (the reason if not ok), version,
                       current (an item), op_id
+  load                op, file, pairs, bytes, expired (a count), seconds
   scan --count        count
   counter get         key, total
   counter create      key, shards
@@ -110,26 +111,33 @@ The main results of the other commands have these fields:
                       key or hidden, operations_per_second, bytes_per_second and nodes
   namespace create    name, resolver, promote, ordered
   cluster status      ring, reported_by, members, metadata, dirty_slots, hints,
-                      cluster_version, problems, change (during a topology change), copies
+                      cluster_version, problems, change (during a topology change), copies;
+                      change has id, stage, driver, changes, bytes_planned, bytes_moved,
+                      keys_moved and waiting; each copy has node, kind, bytes_done,
+                      bytes_total, bytes_per_second and seconds_left
   cluster commit, abort
                       op, id, epoch
   cluster recover     needed, dry_run, removed, emptied, new_metadata, interrupted_change,
-                      min_version, ranges
+                      min_version, ranges; each range has first, last, share, owners,
+                      survivors and corrupt
   backup create       id, state, cluster_id, start, end, keys, bytes, stored_bytes,
                       new_bytes, unavailable, may_lack_hinted_writes
-  backup restore      the same, and restored_keys, into, lost (keys and ranges)
+  backup restore      the same, and restored_keys, into, lost (keys and ranges); each range
+                      has first, last and object
   backup verify       ok, and problems for each damaged backup
   backup prune        deleted, kept, deleted_objects
 
   db get              key, value, expires
   db put, del, cas    op, key, ok (false if the condition of cas failed)
   db scan --count     count
-  db load, ingest, compact
-                      op, counts, seconds, writes (bytes by cause)
+  db load             the fields of load, and writes (bytes by cause)
+  db ingest           op, tables, linked (both counts), bytes, seconds, writes
+  db compact          op, bytes_before, bytes_after, seconds, writes, column_families
   db import           op, source, backup, families, pairs, bytes, expiring, max_key_bytes,
                       max_value_bytes, warnings, may_be_incomplete, seconds
   db info, lsm        the report, with the write statistics in cumulative_writes
   db check, db backup verify
                       ok, problems
-  db repair           damaged, dry_run, problems, moved, ranges
+  db repair           damaged, dry_run, problems, moved, ranges; each range has
+                      column_family, start, end, file and reason
   db backup, restore  id, time, source, database_id, files, bytes, copied_bytes`

@@ -14,7 +14,8 @@ import (
 func (a *app) finalizeUpgradeCommand() *cobra.Command {
 	return a.command("finalize-upgrade", "end an upgrade, after which it cannot be rolled back",
 		"Raises the cluster version, which lets the nodes use the stored formats of their release.\n"+
-			"All nodes must be running that release. Earlier releases then refuse to start.", 0,
+			"All nodes must be running that release. Earlier releases then refuse to start.\n\n"+
+			"Before you run it, read docs/operating/runbook.md#upgrade.", 0,
 		func(ctx context.Context, _ []string) error {
 			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
 				m, err := c.FinalizeUpgrade(ctx, &api.FinalizeUpgradeRequest{})
