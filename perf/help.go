@@ -14,10 +14,10 @@ func WorkloadHelp() []HelpEntry { return describe(workload.All()) }
 // YCSBHelp describes the workloads that Command.YCSB accepts.
 func YCSBHelp() []HelpEntry { return describe(workload.YCSB()) }
 
-// ScorecardHelp describes the rows that Command.Scorecard accepts.
+// ScorecardHelp describes the rows that Command.Scorecard accepts, with their targets.
 func ScorecardHelp() (entries []HelpEntry) {
 	for _, r := range scorecard.Rows() {
-		entries = append(entries, HelpEntry{r.Name, r.About})
+		entries = append(entries, HelpEntry{r.Name, r.Help()})
 	}
 	return entries
 }

@@ -113,7 +113,8 @@ guarantees and lists the targets.`,
 		"faults to inject, as ACTION:SERVER@START[+DURATION], such as kill:n3@30s,stop:n2@5s+3s; without a duration, a fault lasts until the phase ends")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "seed for the generated operations and values")
 	f.BoolVar(&c.Strict, "strict", false, "exit with 1 when a target is missed")
-	f.StringVar(&c.Dir, "dir", "", "parent directory for the servers' data; the directory is kept but the data is removed (default: a temporary directory)")
+	f.StringVar(&c.Dir, "dir", "",
+		"parent directory for the servers' data; the directory is kept, but the data is removed unless --reuse is set (default: a temporary directory)")
 	f.BoolVar(&cfg.Reuse, "reuse", false, "keep the scenario's data in --dir, and start from it in later rounds and runs instead of writing the keys")
 	f.StringVar(&c.Profile, "profile", "",
 		"directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")

@@ -31,18 +31,8 @@ Unless noted, it has two threads, a limit of 1 GiB and a budget of 856 MiB.
   cached    200,000 values of 1000 bytes, a limit of 4 GiB and a budget of 2 GiB
   cold      as base, with a budget of 80 MiB, one thread and no peers (for multiget)
 
-Most targets are minimum ratios of cambium's throughput to the best peer's:
-
-  1.2   load, overwrite, scans, load-512, overwrite-512, first-reads, fresh-scans,
-        large-scans
-  1.3   reads, fresh-load, fresh-reads, sync-1, sync-16, sync-64, large-load
-  1.36  large-reads
-  1.6   cached-scans
-  2     cached-reads
-
-The p99.9 of puts should be at most twice Pebble's, and that of scans at most the best
-peer's. The longest put should take at most 150 ms. A missed target does not change
-the exit code. A second table gives each engine's amplification and peak RSS.`
+A missed target does not change the exit code. A second table gives each engine's
+amplification and peak RSS.`
 
 func scorecardCommand(parsed *bool) *cobra.Command {
 	c := perf.NewCommand()
@@ -51,7 +41,8 @@ func scorecardCommand(parsed *bool) *cobra.Command {
 		Use:   "scorecard [ROW[,ROW..]]",
 		Short: "compare cambium with the best peer on fixed workloads, and check the targets",
 		Long: "Measures the given rows, or all of them. Every engine runs under the same memory\n" +
-			"limit, and the engines alternate within each round. The rows are:\n" +
+			"limit, and the engines alternate within each round. The rows follow, with their\n" +
+			"targets for cambium's throughput or latency:\n" +
 			formatHelp(perf.ScorecardHelp()) + scorecardSetupsHelp,
 		Example: "  kvbench scorecard\n" +
 			"  kvbench scorecard reads,scans --engine cambium --runs 1 --profile profiles\n" +

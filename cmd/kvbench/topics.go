@@ -24,7 +24,9 @@ first operations, which lets you confirm that two runs did the same work.
 
 kvbench checks that every value it reads belongs to its key, that no written key is
 missing, and that no absent key is found. It also checks that the engine's write
-counters agree with the kernel's within 3 % or 1 MiB.
+counters agree with the kernel's within 3 % or 1 MiB. Before Linux 6.5, cambium can
+only estimate a part of its unsynced writes, so a sync by another program can fail
+that check.
 
 With several engines, several rounds or --memory, each measurement runs in a
 separate process. With --memory, the process also gets its own memory cgroup, which
@@ -149,9 +151,10 @@ Each element of runs[].phases[] is one workload, with these fields:
 
 const missionHelp = `kvbench cluster --scenario mission measures p99 latency with more data than memory,
 during node failures and under overload. It starts three nodes with 256 MiB each, and
-writes a million values of 1,000 bytes. Each step then sends 1,000 operations per
-second and node for 15 s, on a fixed schedule. Keys are chosen uniformly, and 80 % of
-the operations are gets. A run takes about 20 minutes and 5 GB of disk.
+writes a million values of 1,000 bytes. In each step, 256 clients then send a total of
+1,000 operations per second and node for 15 s, on a fixed schedule. Keys are chosen
+uniformly, and 80 % of the operations are gets. A run takes about 20 minutes and 5 GB
+of disk.
 
   light              a third of the rate
   healthy            quorum operations, 30 s after the keys were written
@@ -184,7 +187,12 @@ run. The chart in mission.svg shows the p99 in each second of the first round.
 
 --phases selects steps. The faults have latency targets only if healthy runs too.
 --start, --memory, --keys, --value-size, --rate, --duration and --sync change the
-setup. The systems in --peer run light, healthy, killed, paused and restarted.`
+setup. The systems in --peer run light, healthy, killed, paused and restarted.
+
+With --reuse, a run starts from the data that an earlier one has kept in --dir. The
+first put of each key then has no causal context, and only the new writes are checked
+for loss. The data of a run that fails or has linearizable steps is not reused, so
+leave those steps out with --phases.`
 
 const upkeepHelp = `kvbench cluster --scenario upkeep shows whether the cost of a routine event follows
 the changes or the stored data. It starts three nodes with 256 MiB each, and writes

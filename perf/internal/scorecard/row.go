@@ -1,6 +1,8 @@
 package scorecard
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +26,19 @@ type Row struct {
 	peer   string        // if set, only engines with this name prefix count as peers
 	// baseline, if set, is another workload of Cambium's run that takes the place of the peers.
 	baseline string
+}
+
+// Help returns the description of the row, followed by its target if it has one.
+func (r Row) Help() string {
+	switch {
+	case r.limit > 0:
+		return fmt.Sprintf("%s (at most %s)", r.About, r.limit)
+	case r.target == 0:
+		return r.About
+	case r.metric.name == throughput.name:
+		return fmt.Sprintf("%s (at least %g times the best peer's)", r.About, r.target)
+	}
+	return fmt.Sprintf("%s (at most %g times %s's)", r.About, r.target, cmp.Or(r.peer, "the best peer"))
 }
 
 // metric extracts a value from a phase. name is the metric of package report that determines the
