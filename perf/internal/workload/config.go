@@ -154,8 +154,8 @@ func (c Config) LiveBytes() int64 {
 
 // Name returns the name of a run in reports, in the form "engine/policy".
 func (c Config) Name() string {
-	if model := EffectivePolicy(c.Engine, c.Compaction); model != "" {
-		return c.Engine + "/" + model
+	if c.Compaction == "tiered" && strings.HasPrefix(c.Engine, "rocksdb") {
+		return c.Engine + "/universal" // RocksDB's name for the policy
 	}
 	return c.Engine + "/" + c.Compaction
 }
@@ -254,16 +254,4 @@ func SplitList(s string) []string {
 		}
 	}
 	return out
-}
-
-// EffectivePolicy returns the compaction policy that an engine actually runs for a --compaction
-// value. It returns "" if the analytical model does not cover the combination.
-func EffectivePolicy(engine, policy string) string {
-	switch {
-	case engine == Cambium, policy == "leveled" && engine != "badger":
-		return policy
-	case policy == "tiered" && strings.HasPrefix(engine, "rocksdb"):
-		return "universal"
-	}
-	return ""
 }

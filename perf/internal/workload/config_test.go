@@ -57,15 +57,15 @@ func TestEngineBudgetLeavesRoom(t *testing.T) {
 	require.EqualValues(t, 512<<20, Config{Engine: Cambium, Memory: 1 << 30, Budget: 512 << 20}.EngineBudget())
 }
 
-func TestEffectivePolicy(t *testing.T) {
-	for _, want := range []struct{ engine, policy, model string }{
-		{"cambium", "tiered", "tiered"},
-		{"pebble-same-memory", "leveled", "leveled"},
-		{"rocksdb-direct", "leveled", "leveled"},
-		{"rocksdb", "tiered", "universal"},
-		{"badger", "leveled", ""},
-		{"pebble", "tiered", ""},
+func TestName(t *testing.T) {
+	for _, c := range []struct{ engine, policy, want string }{
+		{"cambium", "tiered", "cambium/tiered"},
+		{"pebble-same-memory", "leveled", "pebble-same-memory/leveled"},
+		{"rocksdb-direct", "leveled", "rocksdb-direct/leveled"},
+		{"rocksdb", "tiered", "rocksdb/universal"},
+		{"badger", "leveled", "badger/leveled"},
+		{"pebble", "tiered", "pebble/tiered"},
 	} {
-		require.Equal(t, want.model, EffectivePolicy(want.engine, want.policy), "%s %s", want.engine, want.policy)
+		require.Equal(t, c.want, Config{Engine: c.engine, Compaction: c.policy}.Name())
 	}
 }

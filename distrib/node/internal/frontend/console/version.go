@@ -30,8 +30,8 @@ func versionID(node, actorEpoch, counter uint64) string {
 	return fmt.Sprintf("%d-%d-%d", node, actorEpoch, counter)
 }
 
-// formatter converts the versions of one key. It labels them as the demo's shell does: n1:2 is the
-// second write that n1 numbered, and n1.2:1 is the first write of n1's second actor epoch.
+// formatter converts the versions of one key. The label n1:2 is the second write that n1 numbered,
+// and n1.2:1 is the first write of n1's second actor epoch.
 type formatter struct {
 	now    int64
 	names  map[uint64]string
