@@ -13,7 +13,7 @@ import (
 )
 
 // Schema identifies the JSON format of Report. Adding a field keeps the version number. Removing a
-// field or changing its meaning increments it.
+// measured figure or changing the meaning of a field increments it.
 const Schema = "cambium.kvbench/1"
 
 // Report is the result of one kvbench command.
