@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 // A backfill is a compaction of the last level whose oldest input is a batch. Its entries get the
@@ -90,14 +91,14 @@ func (db *DB) runBackfill(ctx context.Context, fill func(*Batch) error) error {
 	}
 	defer db.backfillTurn.Release(1)
 	b := &backfill{db: db, openRanges: db.queue.openRanges.Load()}
-	db.scheduler.update(func() {
+	db.scheduler.Update(func() {
 		b.snap = db.NewSnapshot()
 		db.backfill = b
 	})
 	defer func() {
-		db.scheduler.update(func() { db.backfill = nil })
+		db.scheduler.Update(func() { db.backfill = nil })
 		_ = b.snap.Close() // never fails
-		db.scheduler.schedule()
+		db.scheduler.Schedule()
 	}()
 	puts := db.NewBatch()
 	if err := fill(puts); err != nil {
@@ -150,11 +151,11 @@ func (b *Batch) backfillRuns() (runs []*backfillRun, _ error) {
 // store runs steps 2 to 4.
 func (b *backfill) store(ctx context.Context, runs []*backfillRun) error {
 	db := b.db
-	if !db.scheduler.beginWork() {
+	if !db.scheduler.BeginWork() {
 		return ErrClosed
 	}
-	defer db.scheduler.workers.Done()
-	defer db.scheduler.beginManual()()
+	defer db.scheduler.Workers.Done()
+	defer db.scheduler.BeginManual()()
 	earlier := db.snaps.open()
 	if err := b.retry(ctx, func() (bool, error) {
 		earlier = slices.DeleteFunc(earlier, func(s *snapshotState) bool { return s == b.snap.snapshotState || s.closed.Load() })
@@ -183,7 +184,7 @@ func (b *backfill) retry(ctx context.Context, step func() (done bool, err error)
 		if done, err := step(); done || err != nil {
 			return err
 		}
-		background = cmp.Or(b.db.scheduler.state().err(), background)
+		background = cmp.Or(b.db.scheduler.State().Err(), background)
 		if limit := b.db.opts.MaxStall; time.Since(start) >= limit {
 			return errors.Join(background, errorf(ErrStalled, "waited %v for compactions, or for earlier snapshots and transactions to end: "+
 				"close them and retry, or raise Options.MaxStall", limit))
@@ -277,7 +278,7 @@ func (b *backfill) merge(ctx context.Context, edits familyEdits) error {
 	f := run.family
 	var refused error
 	continued := false
-	err := db.scheduler.runManual(ctx, func() (_ *backgroundJob, due bool) {
+	err := db.scheduler.RunManual(ctx, func() (_ *scheduler.Job, due bool) {
 		version := f.version()
 		defer version.Unref()
 		plan := compaction.Backfill(version, run.entries)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 // Catching up.
@@ -72,7 +73,7 @@ func (c *catchUp) duringOpen() {
 
 // duringClose does the work of Close, after all background work has stopped.
 func (c *catchUp) duringClose() {
-	if s := c.db.scheduler.state(); time.Since(c.openedAt) < shortRun && s.pauses == 0 && s.err() == nil {
+	if s := c.db.scheduler.State(); time.Since(c.openedAt) < shortRun && s.Pauses == 0 && s.Err() == nil {
 		c.run()
 	}
 }
@@ -136,7 +137,7 @@ func (c *catchUp) runDueSteps(seed uint64) (progress bool) {
 // pickStep returns the next plan for f that the budget allows, or nil. The caller must hold db.mu.
 func (c *catchUp) pickStep(f *Family, v *manifest.Version) *compaction.Plan {
 	db := c.db
-	step := c.limitPlan(f, v, f.pickCompaction(&pickState{mayPostpone: true}, v, f.reservations))
+	step := c.limitPlan(f, v, f.pickCompaction(&scheduler.Pick{MayPostpone: true}, v, f.reservations))
 	if step == nil {
 		return nil
 	}

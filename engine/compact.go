@@ -12,14 +12,18 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// nextCompaction implements workSource.
-func (db *DB) nextCompaction(pick *pickState) (_ *backgroundJob, due bool) {
-	f, version, plan := db.pickPlan(pick, true)
+// backgroundWork implements scheduler.Source for a DB, without adding to its exported methods.
+type backgroundWork struct{ db *DB }
+
+// NextCompaction implements scheduler.Source.
+func (w backgroundWork) NextCompaction(pick *scheduler.Pick) (_ *scheduler.Job, due bool) {
+	f, version, plan := w.db.pickPlan(pick, true)
 	if plan == nil {
 		return nil, false
 	}
@@ -29,11 +33,11 @@ func (db *DB) nextCompaction(pick *pickState) (_ *backgroundJob, due bool) {
 
 // pickPlan returns the next compaction of any column family, or nils. If concurrent is true, the
 // plan avoids the running compactions. The caller must hold db.mu, and unref the version.
-func (db *DB) pickPlan(pick *pickState, concurrent bool) (*Family, *manifest.Version, *compaction.Plan) {
+func (db *DB) pickPlan(pick *scheduler.Pick, concurrent bool) (*Family, *manifest.Version, *compaction.Plan) {
 	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
-	blocked := db.disk.Limited() && errors.Is(pick.lastErr, ErrNoSpace)
+	blocked := db.disk.Limited() && errors.Is(pick.LastErr, ErrNoSpace)
 	defer func() { db.disk.CompactionBlocked.Store(blocked) }()
-	for _, f := range db.families.byUrgency(pick.round) {
+	for _, f := range db.families.byUrgency(pick.Round) {
 		version, busy := f.version(), f.reservations
 		if !concurrent {
 			busy = nil
@@ -64,8 +68,9 @@ func (s *familySet) byUrgency(round int) []*Family {
 	return all
 }
 
-// compactionThreads returns the number of goroutines that may compact now.
-func (db *DB) compactionThreads() int {
+// CompactionThreads implements scheduler.Source.
+func (w backgroundWork) CompactionThreads() int {
+	db := w.db
 	if _, backlog, busy := db.load.limiter.LastLoad(); busy && backlog < 1 {
 		return db.opts.CompactionThreads
 	}
@@ -89,7 +94,7 @@ type compactionJob struct {
 
 // reserveJob reserves the tables and the disk space of plan, and returns a job that calls run. It
 // returns nil if another compaction has the tables. The caller must hold db.mu.
-func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, run func(compactionJob) error) *backgroundJob {
+func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, run func(compactionJob) error) *scheduler.Job {
 	if !f.reservations.Reserve(plan) {
 		return nil
 	}
@@ -97,7 +102,7 @@ func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, ru
 	space := f.spaceNeeded(version, plan)
 	f.db.disk.Claim(space)
 	backfill := f.db.backfill
-	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.compactionOptions()), run: func(workers int) error {
+	return &scheduler.Job{MaxWorkers: plan.MaxSubcompactions(f.compactionOptions()), Run: func(workers int) error {
 		return run(compactionJob{version: version, plan: plan, workers: workers, space: space, backfill: backfill})
 	}}
 }
@@ -115,12 +120,12 @@ func (f *Family) runAutomatic(j compactionJob) error {
 	return fmt.Errorf("compaction %s: %w", j.plan, err)
 }
 
-// backgroundError implements workSource.
-func (db *DB) backgroundError(err error, first bool) {
+// BackgroundError implements scheduler.Source.
+func (w backgroundWork) BackgroundError(err error, first bool) {
 	if first {
-		db.log.Error("flush or compaction failed; retrying", "err", err)
+		w.db.log.Error("flush or compaction failed; retrying", "err", err)
 	}
-	notify(db, db.opts.Events.BackgroundError, classify(err))
+	notify(w.db, w.db.opts.Events.BackgroundError, classify(err))
 }
 
 // errDamageRecorded matches the error of a compaction that has found a damaged input. No plan reads
@@ -357,12 +362,12 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		return nil
 	}
 	for {
-		picks := db.scheduler.state().picks
+		picks := db.scheduler.State().Picks
 		if err := db.waitBackground(ctx); err != nil {
 			return err
 		}
 		db.reclaimer.surveyGarbage(ctx, math.MaxInt)
-		if db.scheduler.state().picks != picks || ctx.Err() != nil {
+		if db.scheduler.State().Picks != picks || ctx.Err() != nil {
 			continue
 		}
 		if !db.set.InDoubt() {
@@ -377,8 +382,8 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 
 // waitBackground blocks until no background work is running or due.
 func (db *DB) waitBackground(ctx context.Context) error {
-	defer context.AfterFunc(ctx, db.scheduler.wake)()
-	defer db.scheduler.requestFlush(true)()
+	defer context.AfterFunc(ctx, db.scheduler.Wake)()
+	defer db.scheduler.RequestFlush(true)()
 	defer db.disk.Measure(0, true)
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -389,12 +394,12 @@ func (db *DB) waitBackground(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		s := &db.scheduler
-		if err := s.err(); err != nil {
+		s := db.scheduler.StateLocked()
+		if err := s.Err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if s.running() == 0 && s.maintaining == 0 && !s.purges.running && len(db.immutable) == 0 {
-			if _, version, plan := db.pickPlan(s.beginPick(), false); plan != nil {
+		if s.Idle() && len(db.immutable) == 0 {
+			if _, version, plan := db.pickPlan(db.scheduler.BeginPick(), false); plan != nil {
 				version.Unref()
 			} else if !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
 				return nil
@@ -406,7 +411,7 @@ func (db *DB) waitBackground(ctx context.Context) error {
 
 // pickCompaction collects the inputs of compaction.Pick, and returns its plan. The caller must hold
 // db.mu.
-func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+func (f *Family) pickCompaction(pick *scheduler.Pick, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	db := f.db
 	defer db.panicked.recoverAfter()
 	damage, flushedSeq := db.damage.set(), db.tablesOnlySeq()
@@ -428,10 +433,10 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		DiskBlocked:     db.disk.CompactionBlocked.Load(),
 		LeaveToManual:   f.leaveToManual(version),
 		DelaysWrites:    f.settings.compaction.runLimits().Backlog(version, 0) > 0,
-		BulkWrites:      pick.mayPostpone && db.load.hasBulkWrites(),
-		AfterRestart:    pick.mayPostpone && db.scheduler.flushAttempts == 0,
+		BulkWrites:      pick.MayPostpone && db.load.hasBulkWrites(),
+		AfterRestart:    pick.MayPostpone && db.scheduler.StateLocked().FlushAttempts == 0,
 	})
-	pick.postponed = pick.postponed || postponed
+	pick.Postponed = pick.Postponed || postponed
 	return plan
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 // Compact flushes the memtables and then compacts the keys in [lo, hi) into the last level. This
@@ -38,9 +39,9 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 		return db.defaultFamily.CompactContext(ctx, lo, hi)
 	}
 	var damage error
-	defer db.scheduler.beginManual()()
+	defer db.scheduler.BeginManual()()
 	for _, f := range db.families.all() { // the default family is first, and a flush covers them all
-		reschedule := db.scheduler.noteSchedules()
+		reschedule := db.scheduler.NoteSchedules()
 		err := f.compact(ctx, nil, nil, f == db.defaultFamily)
 		reschedule()
 		switch {
@@ -59,7 +60,7 @@ func (f *Family) Compact(lo, hi []byte) error { return f.CompactContext(context.
 
 // CompactContext is like DB.CompactContext, for this family only.
 func (f *Family) CompactContext(ctx context.Context, lo, hi []byte) error {
-	defer f.db.scheduler.beginManual()()
+	defer f.db.scheduler.BeginManual()()
 	return f.compact(ctx, lo, hi, true)
 }
 
@@ -128,7 +129,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 			return err
 		}
 		f.probe(manual)
-		reschedule := db.scheduler.noteSchedules()
+		reschedule := db.scheduler.NoteSchedules()
 		plan, err := f.runManual(ctx, pick, installed)
 		failed := err != nil && !errors.Is(err, errDamageRecorded)
 		if plan != nil && !failed {
@@ -146,10 +147,10 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 
 // probe calls manual.Probe, unless Close has begun and may release the files.
 func (f *Family) probe(manual *compaction.Manual) {
-	if !f.db.scheduler.beginWork() {
+	if !f.db.scheduler.BeginWork() {
 		return
 	}
-	defer f.db.scheduler.workers.Done()
+	defer f.db.scheduler.Workers.Done()
 	defer f.db.panicked.recoverAfter()
 	version := f.version()
 	defer version.Unref()
@@ -174,7 +175,7 @@ func (f *Family) runManual(
 ) (plan *compaction.Plan, err error) {
 	db := f.db
 	var tooLarge, measured bool
-	next := func() (job *backgroundJob, due bool) {
+	next := func() (job *scheduler.Job, due bool) {
 		version := f.version()
 		defer version.Unref()
 		plan = func() *compaction.Plan {
@@ -200,7 +201,7 @@ func (f *Family) runManual(
 		return job, true
 	}
 	for {
-		switch err = db.scheduler.runManual(ctx, next); {
+		switch err = db.scheduler.RunManual(ctx, next); {
 		case plan == nil:
 			return nil, cmp.Or(err, db.panicked.err())
 		case err != nil || !tooLarge:

@@ -107,7 +107,7 @@ func TestSecondCompactDoesNotPauseCompactions(t *testing.T) {
 			synctest.Wait()
 		}
 		require.Empty(t, results)
-		require.Zero(t, db.scheduler.state().pauses)
+		require.Zero(t, db.scheduler.State().Pauses)
 		require.NoError(t, <-results)
 		require.NoError(t, <-results)
 	})

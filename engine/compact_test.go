@@ -72,7 +72,7 @@ func TestIdleWorkersShareALargePlan(t *testing.T) {
 	}
 	require.NoError(t, db.Compact(nil, nil))
 	require.NoError(t, db.WaitIdle(context.Background()))
-	require.Zero(t, db.scheduler.state().compacting)
+	require.Zero(t, db.scheduler.State().Compacting)
 	i := 0
 	for k := range db.All(nil) {
 		require.Equal(t, fmt.Sprintf("k%05d", i), string(k))

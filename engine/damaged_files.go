@@ -167,7 +167,7 @@ func (d *damagedFiles) reportUnreadable(name string, err error) bool {
 	db.log.Error(msg, "file", info.File, "family", info.Family, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
 	notify(db, db.opts.Events.Corruption, info)
 	if db.groups.Load() != nil { // otherwise Open is still running, and schedules later
-		db.scheduler.schedule()
+		db.scheduler.Schedule()
 	}
 	return true
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -67,7 +68,7 @@ type DB struct {
 	completed   CompactionMetrics // counts the flushes and compactions that have ended
 	changed     *sync.Cond        // on mu; signaled when a field in this block changes
 
-	scheduler   scheduler // shares mu and changed
+	scheduler   *scheduler.Scheduler // shares mu and changed
 	stall       stallTracker
 	load        loadMonitor
 	throughput  *pacing.Throughput
@@ -133,7 +134,7 @@ func (db *DB) Close() error {
 	}
 	defer db.unrefDir()
 	db.cancel()
-	db.scheduler.wake()
+	db.scheduler.Wake()
 	db.walErrors.stop()
 
 	var err error
@@ -144,7 +145,7 @@ func (db *DB) Close() error {
 		last := db.queue.lastGroup
 		db.queue.stageMu.Unlock()
 		db.queue.waitPublished(last)
-		db.scheduler.workers.Wait()
+		db.scheduler.Workers.Wait()
 		db.familiesMu.Lock()
 		if err := db.optionsFiles.removeDropped(); err != nil {
 			db.log.Warn("cannot remove dropped column families from the OPTIONS file; the next open will", "err", err)

@@ -84,7 +84,7 @@
 //   - Point reads: read_state.go, get.go, multiget.go, lookup.go, value.go, entity.go, explain.go
 //   - Scans: iter*.go, tombstone_span_cache.go
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
-//   - Scheduling of background work: scheduler.go, maintenance.go, load.go
+//   - Timers and pacing: maintenance.go, load.go
 //   - Background work: flush*.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
 //   - The full disk: full_disk.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go

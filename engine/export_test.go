@@ -126,7 +126,7 @@ func (db *DB) Purge() error { return db.defaultFamily.Purge() }
 
 // Purge is like DB.Purge, for this family.
 func (f *Family) Purge() error {
-	defer f.db.scheduler.schedule()
+	defer f.db.scheduler.Schedule()
 	err := f.purge(f.ctx, nil, nil, 0)
 	f.db.installMu.Lock() // if DropFamily has caused the error, wait until it has marked the family
 	defer f.db.installMu.Unlock()
@@ -141,11 +141,11 @@ func (db *DB) PickPurge() (run func() error) {
 	v := f.version()
 	defer v.Unref()
 	job := f.reserveJob(v, compaction.Purge(v, 0, v.Levels[0][0]), f.runAutomatic)
-	return func() error { return job.run(1) }
+	return func() error { return job.Run(1) }
 }
 
 // PauseCompactions keeps automatic compactions from starting.
-func (db *DB) PauseCompactions() { db.scheduler.pauseCompactions() }
+func (db *DB) PauseCompactions() { db.scheduler.PauseCompactions() }
 
 // FastRetries shortens the delay before failed background work is retried.
 func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }

@@ -211,10 +211,10 @@ func (db *DB) changeFamilies(verb, name string, change func() error) error {
 	if db.readOnly {
 		return db.readOnlyError(verb + " column family")
 	}
-	if !db.scheduler.beginWork() {
+	if !db.scheduler.BeginWork() {
 		return ErrClosed
 	}
-	defer db.scheduler.workers.Done()
+	defer db.scheduler.Workers.Done()
 	db.familiesMu.Lock()
 	defer db.familiesMu.Unlock()
 	if err := change(); err != nil {

@@ -85,7 +85,7 @@ func testCompactReleasesEachFamily(t *testing.T) {
 			return
 		}
 		fill.Do(func() {
-			defer db.scheduler.drainCompactions(t.Context())() // as Compact does while it waits for tables
+			defer db.scheduler.DrainCompactions(t.Context())() // as Compact does while it waits for tables
 			for range compaction.BulkL0Tables {
 				require.NoError(t, errors.Join(db.Put(item(0), nil, nil), db.Flush()))
 			}

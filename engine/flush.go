@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 // Flush writes the memtables of all column families to L0 tables. It returns when every write that
@@ -37,7 +38,7 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, db.scheduler.wake)()
+	defer context.AfterFunc(ctx, db.scheduler.Wake)()
 	return db.waitFlushed(upTo, urgent, ctx.Err)
 }
 
@@ -65,7 +66,7 @@ func (db *DB) tryStartFlush() {
 		return
 	}
 	defer db.queue.stageMu.Unlock()
-	if db.writable() == nil && !db.scheduler.state().flushing && db.hasRoomForImmutable() {
+	if db.writable() == nil && !db.scheduler.State().Flushing && db.hasRoomForImmutable() {
 		// Rotate even if the memtables are empty, since ingests also write to the WAL.
 		db.mem.flushAtOnce = true
 		_ = db.rotate() // the WAL's error handler reports a failure
@@ -98,17 +99,18 @@ func lockContext(ctx context.Context, mu *sync.Mutex) error {
 // returns early if the database is closed, a flush fails, or stop returns an error. It calls stop
 // each time db.changed is signaled.
 func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
-	earlier := db.scheduler.state().flushAttempts
-	defer db.scheduler.requestFlush(urgent)()
+	earlier := db.scheduler.State().FlushAttempts
+	defer db.scheduler.RequestFlush(urgent)()
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for len(db.immutable) > 0 && db.immutable[len(db.immutable)-1].lastSeq <= upTo {
 		if db.closed.Load() {
 			return ErrClosed
 		}
-		err := db.scheduler.flushErr
+		work := db.scheduler.StateLocked()
+		err := work.FlushErr
 		// The caller may have deleted keys or freed space since an earlier attempt began.
-		stale := errors.Is(err, ErrNoSpace) && db.scheduler.lastAttempt <= earlier
+		stale := errors.Is(err, ErrNoSpace) && work.LastAttempt <= earlier
 		if err != nil && !stale {
 			return fmt.Errorf("flush %s: %w", db.dir, err)
 		}
@@ -120,10 +122,11 @@ func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
 	return nil
 }
 
-// flushDue implements workSource. A flush waits for enough immutable memtables for one table,
+// FlushDue implements scheduler.Source. A flush waits for enough immutable memtables for one table,
 // unless the pool needs their memory or the WAL is too large. After a WAL error, only resume
 // flushes.
-func (db *DB) flushDue(eager bool) bool {
+func (w backgroundWork) FlushDue(eager bool) bool {
+	db := w.db
 	groups := memtableGroups(db.immutable)
 	if len(groups) == 0 || db.walErrors.cause() != nil {
 		return false
@@ -147,12 +150,13 @@ func (db *DB) rotate() error {
 	db.installReadStates(false)
 	db.changed.Broadcast()
 	db.mu.Unlock()
-	db.scheduler.schedule()
+	db.scheduler.Schedule()
 	return nil
 }
 
-// flushMemtables writes and installs one L0 table for each family with immutable memtables.
-func (db *DB) flushMemtables() (err error) {
+// FlushMemtables writes and installs one L0 table for each family with immutable memtables.
+func (w backgroundWork) FlushMemtables() (err error) {
+	db := w.db
 	db.mu.Lock()
 	groups := memtableGroups(slices.Clone(db.immutable))
 	next := db.mem.logNum // the oldest WAL segment that is still needed afterwards
@@ -169,7 +173,7 @@ func (db *DB) flushMemtables() (err error) {
 
 	newest := groups[0]
 	if !db.queue.waitVisible(newest.lastSeq) {
-		return errNotVisible
+		return scheduler.ErrNotVisible
 	}
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
@@ -240,10 +244,6 @@ func (es *familyEdits) setLogNum(num uint64) {
 	e := es.of(0)
 	e.LogNum, e.LogExists = &num, true
 }
-
-// errNotVisible means that the WAL failed before all entries of a memtable were published. The WAL
-// error handler then flushes only the published entries.
-var errNotVisible = errors.New("the WAL failed before the memtable's writes were published")
 
 // writeL0Tables calls writeL0Table for each column family in groups, which are ordered newest
 // first, and adds the files to edits. The caller must remove them after an error.

@@ -50,7 +50,7 @@ func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
 	return nil
 }
 
-func (db *DB) flushLacksSpace() bool { return errors.Is(db.scheduler.state().flushErr, ErrNoSpace) }
+func (db *DB) flushLacksSpace() bool { return errors.Is(db.scheduler.State().FlushErr, ErrNoSpace) }
 
 // consultMemtables lets the purge that uses env drop the entries that the memtables hide, if those
 // cannot be flushed. The caller must call release after the purge.

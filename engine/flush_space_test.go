@@ -42,7 +42,7 @@ func TestPurgeDuringIngest(t *testing.T) {
 		require.NoError(t, <-ingested)
 		synctest.Wait()
 
-		db.scheduler.flushDone(errFlushTooLarge)
+		db.scheduler.FlushDone(errFlushTooLarge)
 		defer f.consultMemtables(during)()
 		require.NoError(t, db.Delete(key, nil))
 		garbage := func(env *compaction.Env) float64 {

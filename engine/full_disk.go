@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 // spaceKeeper is the database's side of diskspace.Accountant. It reports how much space the
@@ -71,7 +72,7 @@ func (k *spaceKeeper) FreeWAL(minBytes int64) {
 	}
 	switch { // the flusher and the WAL's error handler report any error
 	case groups.bytes() < minBytes:
-	case db.scheduler.state().flushErr == nil:
+	case db.scheduler.State().FlushErr == nil:
 		_ = db.flush(db.ctx, true)
 	case db.hasRoomForImmutable():
 		_, _ = db.rotateForFlush(db.ctx) // a rejected put must not wait for the next attempt
@@ -86,7 +87,7 @@ func (k *spaceKeeper) FreeWAL(minBytes int64) {
 // that become obsolete later do not keep it waiting.
 func (db *DB) waitForRemovals(ctx context.Context) {
 	last := db.obsolete.batches.Load() + 2 // the batch in progress, and the queued files
-	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() || db.obsolete.batches.Load() >= last })
+	db.scheduler.WaitUntil(ctx, func() bool { return !db.obsolete.busy() || db.obsolete.batches.Load() >= last })
 }
 
 // check is the periodic check of the disk. If shrink is true, it releases the part of the
@@ -95,7 +96,7 @@ func (k *spaceKeeper) check(shrink bool) {
 	db := k.db
 	db.disk.Measure(0, shrink)
 	if db.disk.CompactionBlocked.Load() {
-		db.scheduler.schedule()
+		db.scheduler.Schedule()
 	}
 	if db.disk.NearlyFull.Load() {
 		k.StartPurge(diskspace.NearlyFullPurgeRatio, false)
@@ -114,7 +115,7 @@ const maxOversizedPlans = 8
 
 // pickFitting is like pickCompaction, but skips plans whose outputs might not fit on the disk.
 // blocked reports whether one would not fit even on its own. The caller must hold db.mu.
-func (f *Family) pickFitting(pick *pickState, v *manifest.Version, busy *compaction.Reservations) (_ *compaction.Plan, blocked bool) {
+func (f *Family) pickFitting(pick *scheduler.Pick, v *manifest.Version, busy *compaction.Reservations) (_ *compaction.Plan, blocked bool) {
 	for range maxOversizedPlans {
 		plan := f.pickCompaction(pick, v, busy)
 		if plan == nil || !f.db.disk.Limited() {

@@ -22,7 +22,7 @@ func (db *DB) rebuildGarbageMap() {
 	}
 	db.puncher.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
 	db.puncher.rebuilding.Store(false)
-	db.scheduler.schedule()
+	db.scheduler.Schedule()
 }
 
 func (f *Family) rebuildGarbageMap() {

@@ -236,7 +236,7 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 		db.puncher.mu.Lock()
 		db.puncher.publish()
 		db.puncher.mu.Unlock()
-		db.scheduler.schedule() // garbage that could not be punched may call for a compaction
+		db.scheduler.Schedule() // garbage that could not be punched may call for a compaction
 	}
 	return more
 }
@@ -292,7 +292,7 @@ func (db *DB) startHolePunching() {
 	defer h.mu.Unlock()
 	if len(h.unknown) > 0 {
 		h.rebuilding.Store(true)
-		db.scheduler.workers.Go(db.rebuildGarbageMap)
+		db.scheduler.Workers.Go(db.rebuildGarbageMap)
 	}
 	if len(h.files) > 0 {
 		h.schedule()

@@ -50,10 +50,10 @@ func (f *Family) Ingest(paths ...string) error {
 	if len(paths) == 0 {
 		return nil
 	}
-	if !db.scheduler.beginWork() {
+	if !db.scheduler.BeginWork() {
 		return ErrClosed
 	}
-	defer db.scheduler.workers.Done()
+	defer db.scheduler.Workers.Done()
 
 	start := time.Now()
 	tables, err := f.importTables(paths)
@@ -136,7 +136,7 @@ func (f *Family) ingest(tables []*externalTable) error {
 		for _, p := range places {
 			f.reservations.Release(p)
 		}
-		db.scheduler.schedule()
+		db.scheduler.Schedule()
 	}()
 	if err := db.install(familyEdits{f.ingestEdit(tables, places)}, func() { db.ingestedSeq = last }); err != nil {
 		return errors.Join(err, db.rollBackEdit())
@@ -223,7 +223,7 @@ func (f *Family) throttleIngest(tables []*externalTable) error {
 			return stalledError(now.Sub(start), cause, limit)
 		}
 		last = now
-		db.scheduler.sleep(recheckInterval)
+		db.scheduler.Sleep(recheckInterval)
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ const (
 func (db *DB) maintenanceLoop() {
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
-		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
-		end := db.scheduler.beginMaintenance()
+		db.scheduler.Sleep(db.opts.tuning.maintenanceInterval)
+		end := db.scheduler.BeginMaintenance()
 		db.pool.ChargeWAL(db.visibleSeq.Load())
 		db.pool.ResizeBlockCache(true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
@@ -42,8 +42,8 @@ func (db *DB) maintenanceLoop() {
 		if idle == trimTicks {
 			db.walSpace.trim()
 		}
-		if db.scheduler.state().lastPick.postponed {
-			db.scheduler.schedule()
+		if db.scheduler.State().LastPick.Postponed {
+			db.scheduler.Schedule()
 		}
 		end()
 	}

@@ -40,9 +40,9 @@ func (db *DB) joinPool() *cache.Cache {
 // if they are outgrowing their reservation. It does not wait for the evictions.
 func (db *DB) reserveMemtables(groups memtableGroups) {
 	resize := db.pool.ReportMemtables(groups.bytes())
-	if resize != nil && db.scheduler.beginWork() {
+	if resize != nil && db.scheduler.BeginWork() {
 		go func() {
-			defer db.scheduler.workers.Done()
+			defer db.scheduler.Workers.Done()
 			resize()
 		}()
 	}
@@ -66,7 +66,7 @@ func (db *DB) flushIfPoolFull() error {
 	if noneImmutable && db.mem.Bytes() > db.pool.MemtableShare() && !db.mem.Empty() {
 		return db.rotate()
 	}
-	db.scheduler.schedule()
+	db.scheduler.Schedule()
 	return nil
 }
 

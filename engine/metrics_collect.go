@@ -67,7 +67,7 @@ func (db *DB) Metrics() Metrics {
 
 	db.mu.Lock()
 	m.Compaction = db.completed
-	m.Compaction.Running = db.scheduler.running()
+	m.Compaction.Running = db.scheduler.StateLocked().Running()
 	m.Compaction.Debt = debt
 	db.mu.Unlock()
 	return m

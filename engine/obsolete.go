@@ -155,7 +155,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		if len(files) == 0 && !punchDue {
 			o.running = false
 			o.mu.Unlock()
-			db.scheduler.wake()
+			db.scheduler.Wake()
 			break
 		}
 		o.mu.Unlock()
@@ -183,10 +183,10 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			o.mu.Unlock()
 		}
 		if db.disk.NoteFreed() {
-			db.scheduler.schedule()
+			db.scheduler.Schedule()
 		}
 		o.batches.Add(1)
-		db.scheduler.wake()
+		db.scheduler.Wake()
 	}
 	o.removeManifests(db)
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -145,10 +146,11 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.dirRefs.Store(2)
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
-	db.scheduler = scheduler{ctx: db.ctx, retryDelay: o.tuning.retryDelay, mu: &db.mu, changed: db.changed}
+	var work scheduler.Source
 	if !readOnly {
-		db.scheduler.source = db
+		work = backgroundWork{db}
 	}
+	db.scheduler = scheduler.New(db.ctx, work, o.tuning.retryDelay, db.changed)
 	db.disk = diskspace.Accountant{Reserve: db.reserve, User: &db.spaceKeeper, MaxStall: o.MaxStall}
 	db.cache = db.joinPool()
 	db.tables = &tablecache.Cache{Files: files, FS: db.fs, Dir: db.dir, Blocks: db.cache, ReadOnly: db.readOnly,
@@ -167,7 +169,7 @@ func (db *DB) abortOpen() {
 	defer db.unrefDir()
 	db.closed.Store(true)
 	db.cancel()
-	db.scheduler.workers.Wait()
+	db.scheduler.Workers.Wait()
 	if db.wal != nil {
 		db.wal.Close()
 	}
@@ -314,13 +316,13 @@ func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	db.disk.Measure(0, true)
 	db.removeOrphans(names)
 	db.pool.ResizeBlockCache(false)
-	db.scheduler.workers.Go(db.maintenanceLoop)
-	db.scheduler.workers.Go(db.reclaimer.loop)
+	db.scheduler.Workers.Go(db.maintenanceLoop)
+	db.scheduler.Workers.Go(db.reclaimer.loop)
 	db.startHolePunching()
-	resume := db.scheduler.pauseCompactions()
+	resume := db.scheduler.PauseCompactions()
 	db.catchUp.duringOpen()
 	resume()
-	db.scheduler.schedule()
+	db.scheduler.Schedule()
 	return nil
 }
 

@@ -31,23 +31,23 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 			drainRate: 1, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) },
 		},
 		"a compaction has failed": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
-			db.mu.Lock()
-			db.scheduler.compactErr = errors.New("injected")
-			db.mu.Unlock()
-			db.scheduler.schedule()
+			db.scheduler.CompactionDone(errors.New("injected"))
+			time.Sleep(db.opts.tuning.retryDelay)
+			db.scheduler.Schedule()
 			synctest.Wait()
 		}},
 		"the debt delays writes": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
 			user, compacted := db.writeStats.compactionCost()
 			db.load.limiter.Sample(user, compacted, false, 0, 1, time.Now())
-			db.scheduler.schedule()
+			db.scheduler.Schedule()
 			synctest.Wait()
 		}},
 		"WaitIdle is called": {drainRate: slow, flushes: 5, then: func(t *testing.T, db *DB) { require.NoError(t, db.WaitIdle(t.Context())) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				opts := &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MemtableSize: 64 << 10, tuning: tuning{maxPerFlush: 1}}
+				opts := &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MemtableSize: 64 << 10}
+				opts.tuning = tuning{maxPerFlush: 1, retryDelay: time.Microsecond}
 				db, err := Open("db", opts)
 				require.NoError(t, err)
 				defer func() { require.NoError(t, db.Close()) }()

@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/diskspace"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 )
 
 const (
@@ -25,11 +26,11 @@ const (
 func (k *spaceKeeper) StartPurge(minRatio float64, waiting bool) bool {
 	db := k.db
 	seqs := db.snapshotSeqs()
-	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
+	now := scheduler.PurgeInputs{LastSeq: seqs[len(seqs)-1], OldestSnapshot: seqs[0], Snapshots: len(seqs)}
 	versions := db.set.All()
 	defer versions.Unref()
-	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: expiresBy(versions, db.nowMillis()), waiting: waiting}
-	return db.scheduler.startPurge(r, func(isRetry bool) error {
+	r := scheduler.PurgeRequest{PurgeInputs: now, MinRatio: minRatio, Expiring: expiresBy(versions, db.nowMillis()), Waiting: waiting}
+	return db.scheduler.StartPurge(r, func(isRetry bool) error {
 		k.FreeWAL(1)
 		err := db.purgeFamilies(db.ctx, minRatio)
 		if err != nil && !isRetry && db.ctx.Err() == nil {
@@ -54,7 +55,7 @@ func (db *DB) flushOrPurge(ctx context.Context) error {
 	if err := db.flush(ctx, true); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
-	db.scheduler.waitUntil(ctx, func() bool { return !db.scheduler.purges.running })
+	db.scheduler.WaitUntil(ctx, func() bool { return !db.scheduler.StateLocked().Purging() })
 	_ = db.purgeFamilies(ctx, 0) // a partial purge may be enough
 	return db.flush(ctx, true)
 }
@@ -71,12 +72,12 @@ func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 			return err
 		}
 	}
-	db.scheduler.waitForFlusher(ctx)
+	db.scheduler.WaitForFlusher(ctx)
 	db.spaceKeeper.FreeWAL(1)
 	// A purge skips a table that other work replaces meanwhile, and the replacement may still have
 	// the garbage if that work began earlier.
-	db.scheduler.waitUntil(ctx, func() bool { return !db.scheduler.purges.running })
-	resume := db.scheduler.drainCompactions(ctx)
+	db.scheduler.WaitUntil(ctx, func() bool { return !db.scheduler.StateLocked().Purging() })
+	resume := db.scheduler.DrainCompactions(ctx)
 	purgeErr := f.purge(ctx, lo, hi, 0)
 	resume()
 	if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
@@ -97,7 +98,7 @@ func (f *Family) purge(ctx context.Context, lo, hi []byte, minRatio float64) err
 		return err
 	}
 	// Try again with the space that was freed, and without competing with compactions for it.
-	defer f.db.scheduler.drainCompactions(ctx)()
+	defer f.db.scheduler.DrainCompactions(ctx)()
 	for progress := true; progress && errors.Is(err, ErrNoSpace); {
 		progress, err = f.purgeOnce(ctx, lo, hi, minRatio)
 	}

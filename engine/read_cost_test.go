@@ -55,7 +55,7 @@ func TestCachedGetsInManyTables(t *testing.T) {
 	fs := vfs.NewMem()
 	db, err := Open("db", &Options{FS: fs})
 	require.NoError(t, err)
-	db.scheduler.pauseCompactions() // they would merge the tables
+	db.scheduler.PauseCompactions() // they would merge the tables
 	addOneKeyTables(t, db, tables)
 	check(db)
 

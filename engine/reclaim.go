@@ -143,10 +143,10 @@ func (r *reclaimer) surveyAfterFlush(bytes int64) {
 // for. It reports whether a flush is worthwhile.
 func (r *reclaimer) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 	db := r.db
-	if !db.scheduler.beginWork() {
+	if !db.scheduler.BeginWork() {
 		return false
 	}
-	defer db.scheduler.workers.Done()
+	defer db.scheduler.Workers.Done()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(db.ctx, cancel)()
@@ -163,7 +163,7 @@ func (r *reclaimer) survey(ctx context.Context, budget int, seed uint64) (due, f
 		return false, false
 	}
 	defer r.lock.Release(1)
-	defer db.scheduler.beginMaintenance()()
+	defer db.scheduler.BeginMaintenance()()
 	if r.windowStart.IsZero() { // the first survey
 		versions := db.set.All()
 		r.ages.restore(versions.Tables(), db.now())
@@ -187,7 +187,7 @@ func (r *reclaimer) survey(ctx context.Context, budget int, seed uint64) (due, f
 	db.pool.Charge(memory.Other, heapBytes-r.charged)
 	r.charged = heapBytes
 	if due {
-		db.scheduler.schedule()
+		db.scheduler.Schedule()
 	}
 	// The memtables count half, because they need a flush some day. Even a tiny flush adds a table
 	// to L0, and thereby leads to compactions.

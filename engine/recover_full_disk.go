@@ -105,7 +105,7 @@ func (db *DB) continueWAL(k *keptWAL) error {
 	db.ingestedSeq = db.set.LastSeq() // an upper bound
 	db.installReadStates(true)
 	db.mu.Unlock()
-	db.scheduler.flushDone(k.flushErr)
+	db.scheduler.FlushDone(k.flushErr)
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
+	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -37,11 +38,11 @@ func (db *DB) RepairFiles(ctx context.Context, beforeLoss func() error) error {
 	}
 	db.damage.repairMu.Lock()
 	defer db.damage.repairMu.Unlock()
-	if !db.scheduler.beginWork() {
+	if !db.scheduler.BeginWork() {
 		return ErrClosed
 	}
-	defer db.scheduler.workers.Done()
-	defer db.scheduler.schedule()
+	defer db.scheduler.Workers.Done()
+	defer db.scheduler.Schedule()
 	work, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(db.ctx, cancel)()
@@ -274,14 +275,14 @@ func (r *onlineRepairer) install(c tableCopy) error {
 		applied = true
 		return db.install(familyEdits{c.edit}, db.invalidateReadCaches)
 	}
-	err := db.scheduler.runManual(r.ctx, func() (_ *backgroundJob, due bool) {
+	err := db.scheduler.RunManual(r.ctx, func() (_ *scheduler.Job, due bool) {
 		j := compactionJob{version: c.family.version()}
 		j.plan = compaction.PlanReplacement(j.version, c.old.Num)
 		if j.plan == nil || !c.family.reservations.Reserve(j.plan) {
 			j.version.Unref()
 			return nil, j.plan != nil
 		}
-		return &backgroundJob{maxWorkers: 1, run: func(int) error { return run(j) }}, true
+		return &scheduler.Job{MaxWorkers: 1, Run: func(int) error { return run(j) }}, true
 	})
 	if !applied {
 		db.removeOutputs(c.edit)

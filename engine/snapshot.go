@@ -79,7 +79,7 @@ func (s *Snapshot) Close() error {
 		missed.before.unref()
 	}
 	if s.seq < s.db.maxTableSeq.Load() { // otherwise the tables hold nothing only for it
-		s.db.scheduler.schedule()
+		s.db.scheduler.Schedule()
 	}
 	return nil
 }

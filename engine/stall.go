@@ -142,7 +142,7 @@ func (s *stallTracker) delayWrite(n int64, since *time.Time) (err error) {
 		if waited := now.Sub(*since); waited >= db.opts.MaxStall {
 			return stalledError(waited, cause, limit)
 		}
-		db.scheduler.sleep(wait)
+		db.scheduler.Sleep(wait)
 		s.owedBytes = max(0, s.owedBytes-limit*time.Since(now).Seconds())
 	}
 }
@@ -184,7 +184,7 @@ func (s *stallTracker) allowedRate(n int64) (limit float64, cause string, err er
 	p := s.writeController(groups)
 	if db.disk.CompactionBlocked.Load() { // the backlog would stall the deletes that free space
 		p.DebtBacklog = 0
-		if work := db.scheduler.state(); work.compacting == 0 || work.compactErr != nil {
+		if work := db.scheduler.State(); work.Compacting == 0 || work.CompactErr != nil {
 			p.RunBacklog = 0
 		}
 	}
@@ -195,7 +195,7 @@ func (s *stallTracker) allowedRate(n int64) (limit float64, cause string, err er
 		limit, cause = 0, pacing.StallMemtables
 	}
 	if limit == 0 || p.RunBacklog == 1 {
-		err = db.scheduler.state().err()
+		err = db.scheduler.State().Err()
 	}
 	return limit, cause, err
 }

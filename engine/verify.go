@@ -260,7 +260,7 @@ func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num
 	}
 	if err == nil && !v.failed[name] && v.db.damage.set()[num] && cached() == nil && v.db.damage.update(num, nil) {
 		v.db.log.Warn("a file that was reported as damaged reads correctly again; check the memory and the disk", "file", name)
-		v.db.scheduler.schedule()
+		v.db.scheduler.Schedule()
 	}
 	v.done++
 	if v.progress != nil && v.ctx.Err() == nil {

@@ -82,12 +82,12 @@ func (h *walErrorHandler) resumeLoop(done chan struct{}) {
 			h.mu.Unlock()
 			db.log.Info("replaced the failed WAL; accepting writes again")
 			h.check() // the new WAL may have failed while h.err was still set
-			db.scheduler.schedule()
+			db.scheduler.Schedule()
 			return
 		}
 		h.mu.Unlock()
-		db.scheduler.flushDone(fmt.Errorf("replace the failed WAL: %w", err))
-		db.scheduler.sleep(db.opts.tuning.retryDelay)
+		db.scheduler.FlushDone(fmt.Errorf("replace the failed WAL: %w", err))
+		db.scheduler.Sleep(db.opts.tuning.retryDelay)
 	}
 }
 
@@ -96,7 +96,7 @@ func (h *walErrorHandler) resumeLoop(done chan struct{}) {
 func (db *DB) resume(ctx context.Context) (err error) {
 	q := &db.queue
 	q.waitPublished(q.lastGroup)
-	defer db.scheduler.claimFlusher()()
+	defer db.scheduler.ClaimFlusher()()
 
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
@@ -152,7 +152,7 @@ func (db *DB) resume(ctx context.Context) (err error) {
 			db.log.Warn("cannot remove a segment of the replaced WAL", "file", filename.Base(filename.Log, n), "err", err)
 		}
 	}
-	db.scheduler.flushDone(nil)
+	db.scheduler.FlushDone(nil)
 	db.reportFlush(infos, start)
 	return nil
 }

@@ -19,7 +19,7 @@ func openThrottled(t *testing.T, maxStall time.Duration) (db *DB, bytesPerSecond
 	db, err := Open("db", &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MaxStall: maxStall})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	db.scheduler.pauseCompactions()
+	db.scheduler.PauseCompactions()
 	for range Leveled.runLimits().Stop {
 		require.NoError(t, db.Put([]byte("key"), nil, nil))
 		require.NoError(t, db.Flush())
