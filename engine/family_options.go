@@ -68,18 +68,14 @@ func (c *Comparator) order(stored []*optionsfile.Section, panicked *callbackFail
 		return builtIn
 	}
 	distinct := c.DistinctKeys || slices.ContainsFunc(stored, func(s *optionsfile.Section) bool {
-		// Before optionsfile.KeyEqualKeys existed, the engine always kept keys distinct.
-		return s.Get(optionsfile.KeyComparator) == c.Name && s.Get(optionsfile.KeyID) != "" && s.Get(optionsfile.KeyEqualKeys) != "true"
+		return s.Get(optionsfile.KeyComparator) == c.Name && s.Get(optionsfile.KeyEqualKeys) == "false"
 	})
 	return ikey.NewOrder(ikey.Comparator{Name: c.Name, Compare: c.Compare, Distinct: distinct, OnPanic: panicked.record})
 }
 
 func (db *DB) order(c *Comparator) *ikey.Order {
 	sections := db.optionsFiles.intact().Sections
-	if db.optionsFiles.intact().Damage != nil { // a missing optionsfile.KeyEqualKeys may be damage, not an older build
-		sections = slices.DeleteFunc(slices.Clone(sections), func(s *optionsfile.Section) bool { return s.Get(optionsfile.KeyEqualKeys) != "false" })
-	}
-	if c != nil && db.optionsFiles.own != nil { // RocksDB does not keep optionsfile.KeyEqualKeys
+	if c != nil && db.optionsFiles.own != nil { // RocksDB does not keep KeyEqualKeys
 		sections = slices.Concat(sections, db.optionsFiles.own.Sections)
 	}
 	return c.order(sections, &db.panicked)

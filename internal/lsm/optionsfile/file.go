@@ -34,7 +34,6 @@ type File struct {
 	Damage error // dberr.ErrCorruption if the file does not match its checksum
 
 	Own          bool // the engine has written the file
-	hasParts     bool // the file records the lengths of its parts, unlike those of older builds
 	Appendable   bool // this DB has written the file and its copy, so no other database shares them
 	NeedsRewrite bool // the file and its copy have to be replaced even if no setting changes
 
@@ -135,8 +134,6 @@ func New(name, text string) *File {
 	for id := range o.dropped {
 		o.ForgetComparator(id)
 	}
-	header, _, _ := strings.Cut(text, "\n")
-	o.hasParts = o.Own && strings.Contains(header, " ")
 	return o
 }
 
@@ -148,11 +145,8 @@ func cutPart(text string) (part, rest string, intact bool) {
 		return text, "", false
 	}
 	header, body, _ := strings.Cut(body, "\n")
-	sum, length, hasLength := strings.Cut(header, " ")
+	sum, length, _ := strings.Cut(header, " ")
 	n, err := strconv.Atoi(length)
-	if !hasLength {
-		n, err = len(body), nil
-	}
 	if err != nil || n < 0 || n > len(body) || sum != Checksum(body[:n]) {
 		return body, "", false
 	}
@@ -170,7 +164,7 @@ func EncodePart(sections []*Section) string {
 
 // CheckComplete returns ErrCorruption if the engine has written o, and a family has no section.
 func (o *File) CheckComplete(families manifest.Versions) error {
-	if !o.hasParts {
+	if !o.Own {
 		return nil
 	}
 	for _, v := range families {
