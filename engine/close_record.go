@@ -44,11 +44,11 @@ func (db *DB) loadCloseRecord(names []string) (sidecar.CloseRecord, error) {
 	}
 	switch num := db.set.ManifestNum(); {
 	case num < c.Manifest:
-		return none, errorf(ErrCorruption, "corruption: CURRENT names %s, but the database was closed with the newer %s: write that name to CURRENT",
+		return none, errorf(ErrCorruption, "corruption: CURRENT names %s, but the database was closed with the newer %s",
 			filename.Base(filename.Manifest, num), closed)
 	case num == c.Manifest && db.set.Edits() < c.Edits:
 		return none, errorf(ErrCorruption,
-			"corruption: %s has %d intact edits, but had %d when the database was closed: run kvctl db repair, or restore a backup",
+			"corruption: %s has %d intact edits, but had %d when the database was closed",
 			closed, db.set.Edits(), c.Edits)
 	}
 	return c, nil

@@ -48,7 +48,8 @@ var (
 	// for writing.
 	ErrLocked = vfs.ErrLocked
 	// ErrCorruption means that a file is damaged or missing. The message names the file and, if
-	// known, the offset. Retrying does not help.
+	// known, the offset. Retrying does not help. The message has no remedy, because that depends on
+	// the application: call Repair or DB.RepairFiles, or restore a backup.
 	ErrCorruption = dberr.ErrCorruption
 )
 

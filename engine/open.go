@@ -420,7 +420,7 @@ func (db *DB) writeLockNote() {
 func missingFile(err error, name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return dberr.Wrap(ErrCorruption, err,
-			fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: run kvctl db repair, or restore a backup", name))
+			fmt.Sprintf("corruption: %s is missing, but the manifest refers to it", name))
 	}
 	return err
 }

@@ -259,7 +259,7 @@ func TestUnrelatedFilesAreIgnored(t *testing.T) {
 		for _, name := range names {
 			require.NoError(t, os.Remove(name))
 		}
-		requireRefused(t, dir, false, engine.ErrCorruption, "kvctl db repair")
+		requireRefused(t, dir, false, engine.ErrCorruption, "no CURRENT")
 	}
 }
 

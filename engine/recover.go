@@ -86,11 +86,11 @@ func (r *walReplayer) run(names []string) error {
 	slices.Sort(logs)
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
 		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: "+
-			"either the WAL file was deleted or the manifest has lost its last edits; run kvctl db repair, or restore a backup",
+			"either the WAL file was deleted or the manifest has lost its last edits",
 			r.manifestName(), filename.Base(filename.Log, first))
 	}
 	if last := r.closed.Log; last >= r.minLog && !slices.Contains(logs, last) {
-		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup",
+		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it",
 			filename.Base(filename.Log, last))
 	}
 	r.logSeq = seqBeforeWAL(r.backlog, r.minLog, r.lastSeq)
@@ -161,7 +161,7 @@ func (g *memtableGroup) checkOperands() error {
 // writes in between may be in tables that the manifest does not list.
 var errMissingWrites = errorf(ErrCorruption, "writes are missing before the WAL")
 
-var errUnknownFamily = errorf(ErrCorruption, "the manifest does not have it: run kvctl db repair, or restore a backup")
+var errUnknownFamily = errorf(ErrCorruption, "the manifest does not have it")
 
 func unknownFamily(id uint32) error {
 	return fmt.Errorf("corruption: a batch writes to column family %d, but %w", id, errUnknownFamily)
@@ -280,7 +280,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	if h, ok := batch.ParseLogHeader(payload); ok {
 		last, replayed := r.lastSeqByLog[h.PrevLog]
 		if !replayed && h.PrevLog >= r.minLog {
-			return errorf(errMissingWrites, "corruption: the previous WAL segment %s is missing or empty: run kvctl db repair, or restore a backup",
+			return errorf(errMissingWrites, "corruption: the previous WAL segment %s is missing or empty",
 				filename.Base(filename.Log, h.PrevLog))
 		}
 		if replayed && last != h.PrevLastSeq {
@@ -307,7 +307,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	}
 	if count > 0 && r.gap {
 		return errorf(errMissingWrites,
-			"corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
+			"corruption: writes are missing before sequence number %d, because %s has lost its last edits",
 			seq, r.manifestName())
 	}
 	if count > 0 && r.torn != nil {
@@ -357,7 +357,7 @@ func (r *walReplayer) replayIngestMark(num, last uint64) error {
 			return errLaterIngest
 		}
 		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: "+
-			"the manifest has lost its last edits; run kvctl db repair, or restore a backup",
+			"the manifest has lost its last edits",
 			last, r.manifestName(), known)
 	}
 	r.advance(num, last)

@@ -9,7 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-var errStaleManifest = errorf(ErrCorruption, "the manifest has lost its last edits; run kvctl db repair, or restore a backup")
+var errStaleManifest = errorf(ErrCorruption, "the manifest has lost its last edits")
 
 // checkUnlistedTables returns ErrCorruption if a table proves that RocksDB's manifest has lost its
 // last edits. Open would delete that table as the leftover of a crash, but it has writes that are

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -34,13 +33,6 @@ var (
 	_ damage.Salvager       = (*engineStore)(nil)
 	_ recovery.TailReporter = (*engineStore)(nil)
 )
-
-// engineAdvice matches the remedy in the engine's errors. It does not apply to a node, which
-// repairs its store by itself.
-var engineAdvice = regexp.MustCompile(`[:;] (run|rebuild it with) kvctl db repair, or restore (it from )?a backup`)
-
-// withoutAdvice formats errors of the engine for the node's log.
-func withoutAdvice(cause any) string { return engineAdvice.ReplaceAllString(fmt.Sprint(cause), "") }
 
 func (s *engineStore) noteDamagedFile(c engine.CorruptionInfo) {
 	if errors.Is(c.Err, engine.ErrCorruption) {
@@ -98,7 +90,7 @@ func (s *engineStore) Salvage(ctx context.Context, suspend func() error) (ranges
 	reports, err := engine.RepairReports(s.dir, &s.opts)
 	for _, report := range reports {
 		s.opts.Logger.Error("quarantining corrupt files", "files", report.Moved, "directory", filepath.Join(s.dir, quarantineDir),
-			"damaged_key_ranges", len(report.Ranges), "cause", withoutAdvice(report.Problems[:min(len(report.Problems), 3)]))
+			"damaged_key_ranges", len(report.Ranges), "cause", fmt.Sprint(report.Problems[:min(len(report.Problems), 3)]))
 		for _, r := range report.Ranges {
 			ranges = append(ranges, damagedKeys(r))
 		}
@@ -115,7 +107,7 @@ func (s *engineStore) repairFiles(ctx context.Context, suspend func() error) {
 	case err == nil:
 		s.damagedFiles.Add(-known)
 	case errors.Is(err, engine.ErrCorruption):
-		s.opts.Logger.Warn("closing the store to check all of its files", "cause", withoutAdvice(err))
+		s.opts.Logger.Warn("closing the store to check all of its files", "cause", err)
 		s.corrupt.Store(true)
 	case ctx.Err() == nil:
 		s.opts.Logger.Error(salvageFailed, "error", err)

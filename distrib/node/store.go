@@ -79,7 +79,7 @@ func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSal
 	s.opts.DisableCatchUp = true // a node must stop promptly
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
-		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))
+		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", err)
 		onSalvage()
 		if err = s.repair(ctx); err == nil {
 			err = s.open()

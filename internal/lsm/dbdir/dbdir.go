@@ -90,7 +90,7 @@ func (d *Listing) HoldsDatabase() (bool, error) {
 	}
 	if lost {
 		return false, dberr.Errorf(dberr.ErrCorruption,
-			"corruption: %s has the files of a database but no CURRENT: rebuild it with kvctl db repair, or restore it from a backup", d.Path)
+			"corruption: %s has the files of a database but no CURRENT", d.Path)
 	}
 	return false, nil
 }

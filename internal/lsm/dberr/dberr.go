@@ -81,7 +81,7 @@ func ExplainUnreadable(err error, dir string) error {
 
 // WrongFileSize returns the error for a table or blob file whose size differs from the manifest's.
 func WrongFileSize(name string, actual, want int64) error {
-	return Errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d: run kvctl db repair, or restore a backup", name, actual, want)
+	return Errorf(ErrCorruption, "corruption: %s is %d bytes, the manifest says %d", name, actual, want)
 }
 
 // IsDamagedFile reports whether err is corruption inside a file that exists.

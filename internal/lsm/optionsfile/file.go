@@ -126,7 +126,7 @@ func New(name, text string) *File {
 		}
 		if !intact && o.Own {
 			o.Damage = dberr.Errorf(dberr.ErrCorruption,
-				"corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
+				"corruption: %s does not match its checksum", name)
 		}
 		o.Add(Parse(part)...)
 		rest = after
@@ -169,7 +169,7 @@ func (o *File) CheckComplete(families manifest.Versions) error {
 	}
 	for _, v := range families {
 		if o.Family(v.Name) == nil {
-			return dberr.Errorf(dberr.ErrCorruption, "corruption: %s has lost the settings of column family %q: run kvctl db repair", o.Name, v.Name)
+			return dberr.Errorf(dberr.ErrCorruption, "corruption: %s has lost the settings of column family %q", o.Name, v.Name)
 		}
 	}
 	return nil

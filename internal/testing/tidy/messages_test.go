@@ -18,3 +18,13 @@ func TestMessagesNameNodes(t *testing.T) {
 		}
 	}
 }
+
+// A node logs the engine's errors, and its operator must not repair its store by hand.
+func TestEngineRecommendsNoRepair(t *testing.T) {
+	remedy := regexp.MustCompile(`".*(run|with) kvctl db repair.*`)
+	for _, f := range repository(t) {
+		if message := remedy.FindString(f.text); message != "" && !f.test && (f.pkg == "engine" || within(f.pkg, "internal/lsm")) {
+			t.Errorf("%s: let kvctl add the remedy: %s", f.name, message)
+		}
+	}
+}
