@@ -1,7 +1,6 @@
 # Start with `make run` and `make test`. `make help` lists the other targets.
 
 GO          ?= go
-STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
 GOVULNCHECK ?= golang.org/x/vuln/cmd/govulncheck@v1.11.0
 VULNDB      ?= https://vuln.go.dev
 # The toolchain of make release, which Go downloads. RELEASE_GO=local uses the installed one.
@@ -51,7 +50,7 @@ steps        = $(foreach step,$(filter-out $1,$(STEPS)),$(error unknown step $(s
 .NOTPARALLEL:
 # Trade memory for CPU time in the compiler, the linker and the tests. The nodes of fault tests and
 # the processes whose memory is measured keep the default.
-test vet staticcheck api-check nocgo fuzz-short: export GOGC ?= 400
+test vet lint api-check nocgo fuzz-short: export GOGC ?= 400
 
 .PHONY: help
 help: ## list the targets
@@ -91,7 +90,7 @@ test: check-tools vet ## the quick tier: every package; needs only Go and a C co
 	$(TEST) -p $(JOBS) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
+test-all: test-long lint api-check race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks, with a table of results; STEPS="sim" selects steps
@@ -126,9 +125,9 @@ vet: ## run gofmt and go vet
 tidy: ## run go mod tidy in every module
 	@.ci/tidy . adapters distrib distrib/node perf cmd perf/peers
 
-.PHONY: staticcheck
-staticcheck: ## run staticcheck
-	$(GO) run $(STATICCHECK) $(MODULES)
+.PHONY: lint
+lint: ## run golangci-lint with the rules in .golangci.yml
+	@.ci/tools lint $(MODULES)
 
 .PHONY: api-check
 api-check: ## check the supported Go API and the .proto files for breaking changes

@@ -157,7 +157,7 @@ func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 // issued, so any node certificate is accepted from it.
 func (n *node) authority() string {
 	o := &n.client.opts
-	//lint:ignore SA1019 gRPC still refuses an authority that differs from this field.
+	//nolint:staticcheck // gRPC still refuses an authority that differs from this field.
 	if info := o.Credentials.Info(); info.SecurityProtocol == "tls" && info.ServerName == "" && !slices.Contains(o.Endpoints, n.addr) {
 		return certs.NodeHost
 	}

@@ -3,11 +3,11 @@
 //   - imports follow the layers in imports_test.go
 //   - the engine's module stands alone and links only a short list of dependencies
 //   - the client's module does not depend on the server's modules
-//   - every package and every exported name has a comment
-//   - comments wrap at 100 columns and hold no to-do notes
-//   - a line has one statement and at most 160 columns, and && within || is in parentheses
-//   - no Go file is longer than 600 lines
+//   - comments wrap at 100 columns
+//   - a line has one statement, and && within || is in parentheses
 //   - tests and their harnesses use no unseeded randomness
 //   - ARCHITECTURE.md names every package, and links and paths in the documents resolve
 //   - the code blocks of the README and the guides run and print the output shown
+//
+// The rules that a linter can check are in .golangci.yml.
 package tidy

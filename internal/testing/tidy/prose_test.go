@@ -16,16 +16,11 @@ const (
 	tabWidth          = 4
 )
 
-var todoMarker = regexp.MustCompile(`\b(TODO|FIXME|XXX|HACK)\b`)
-
-// badProse describes the long comment lines and the to-do notes of a file.
-func badProse(f *source) (problems []string) {
+// longComments describes the comment lines that are too wide.
+func longComments(f *source) (problems []string) {
 	lineHasCode := codeLines(f)
 	for _, group := range f.ast.Comments {
 		for _, c := range group.List {
-			if mark := todoMarker.FindString(c.Text); mark != "" {
-				problems = append(problems, fmt.Sprintf("%s: %s: do it or open an issue", f.at(c.Pos()), mark))
-			}
 			at := f.fset.Position(c.Pos())
 			columns := (at.Column-1)*tabWidth + utf8.RuneCountInString(c.Text)
 			if columns > maxCommentColumns && strings.HasPrefix(c.Text, "// ") && !lineHasCode[at.Line] {
@@ -52,7 +47,7 @@ func codeLines(f *source) map[int]bool {
 
 func TestProse(t *testing.T) {
 	for _, f := range repository(t) {
-		report(t, badProse(f))
+		report(t, longComments(f))
 	}
 }
 
@@ -68,13 +63,12 @@ func TestDocumentsHaveNoPlaceholders(t *testing.T) {
 func TestProseRules(t *testing.T) {
 	for code, bad := range map[string]bool{
 		"// The whole batch is written.":          false,
-		"// TODO: later":                          true,
 		"// " + strings.Repeat("x", 97):           false,
 		"// " + strings.Repeat("x", 98):           true,
 		"var x int // " + strings.Repeat("x", 98): false,
 	} {
 		f, err := parse("x/x.go", []byte("package x\n\n"+code+"\n\nvar y int\n"))
 		require.NoError(t, err)
-		require.Equal(t, bad, len(badProse(f)) > 0, code)
+		require.Equal(t, bad, len(longComments(f)) > 0, code)
 	}
 }

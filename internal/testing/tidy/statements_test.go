@@ -1,18 +1,13 @@
 package tidy
 
 import (
-	"fmt"
 	"go/ast"
 	"go/token"
 	"go/types"
-	"strings"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 )
-
-const maxColumns = 160
 
 // hiddenStatements describes the statements that share a line with the one before them, and the
 // initializers that do other work than computing the tested value.
@@ -103,24 +98,10 @@ func mixedOperators(f *source) (problems []string) {
 	return problems
 }
 
-// longLines describes the lines of code that are too wide. Directives and the inner lines of a raw
-// string are not code, and a line break would change their meaning.
-func longLines(f *source) (problems []string) {
-	lineHasCode := codeLines(f)
-	for i, line := range strings.Split(f.text, "\n") {
-		columns := utf8.RuneCountInString(line) + (tabWidth-1)*strings.Count(line, "\t")
-		if columns > maxColumns && lineHasCode[i+1] {
-			problems = append(problems, fmt.Sprintf("%s:%d: line has %d columns, the limit is %d", f.name, i+1, columns, maxColumns))
-		}
-	}
-	return problems
-}
-
 func TestStatements(t *testing.T) {
 	for _, f := range repository(t) {
 		report(t, hiddenStatements(f))
 		report(t, mixedOperators(f))
-		report(t, longLines(f))
 	}
 }
 
@@ -155,13 +136,5 @@ func TestStatementRules(t *testing.T) {
 		"_ = a && (b || c)":      false,
 		"_ = a && b || c":        true,
 		"_ = a || b && c":        true,
-	})
-	name := strings.Repeat("ä", maxColumns-tabWidth-len("()"))
-	check(longLines, map[string]bool{
-		"\t" + name + "()":             false,
-		"\t" + name + "(1)":            true,
-		"f() // " + name:               true,
-		"//go:generate " + name:        false,
-		"f(`\n" + name + name + "\n`)": false,
 	})
 }

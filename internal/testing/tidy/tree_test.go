@@ -127,13 +127,3 @@ func report(t *testing.T, problems []string) {
 		t.Error(p)
 	}
 }
-
-const maxLines = 600
-
-func TestFileLength(t *testing.T) {
-	for _, f := range repository(t) {
-		if lines := strings.Count(f.text, "\n"); lines > maxLines {
-			t.Errorf("%s has %d lines, more than %d: split it by type or topic", f.name, lines, maxLines)
-		}
-	}
-}
