@@ -24,7 +24,7 @@ SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./d
 MODULES     := ./... ./adapters/... ./cmd/... ./distrib/... ./distrib/node/... ./perf/...
 # Many packages mostly wait for timers and disks, so make test runs two more than there are cores.
 JOBS        ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 2)))
-# make test skips or shrinks slow tests. test-long clears this variable.
+# make test skips or shrinks slow tests. test-all clears this variable.
 SHORT       := -short
 # The packages that make race tests besides engine. Package node runs whole clusters.
 RACE        = ./distrib/node ./adapters/... ./memtable ./wal ./internal/lsm/cache ./internal/lsm/manifest ./internal/base/vfs $(RACE_MORE)
@@ -90,14 +90,15 @@ test: check-tools vet ## the quick tier: every package; needs only Go and a C co
 	$(TEST) -p $(JOBS) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long lint api-check race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
+test-all: SHORT :=
+test-all: test-tools test lint api-check race nocgo fuzz-short ## the CI tier: make test at full size, and the slow checks
 
 .PHONY: acceptance
-acceptance: ## the slowest tests and checks, with a table of results; STEPS="sim" selects steps
+acceptance: ## the release tier: the slowest tests and checks; STEPS="sim" selects steps
 	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(call steps,$(ACCEPTANCE))
 
 .PHONY: test-deploy
-test-deploy: build ## as root, run the files in deploy/, power cuts and an upgrade; STEPS="power" selects steps
+test-deploy: build ## the deployment tier, as root: the files in deploy/, power cuts and an upgrade; STEPS="power" selects steps
 	@.ci/steps deploy/test/run $(call steps,$(DEPLOY))
 
 acceptance-tests acceptance-race mutants: export HUNG_AFTER = 1h
@@ -132,10 +133,6 @@ lint: ## run golangci-lint with the rules in .golangci.yml
 .PHONY: api-check
 api-check: ## check the supported Go API and the .proto files for breaking changes
 	@.ci/compat check
-
-.PHONY: test-long
-test-long: SHORT :=
-test-long: test-tools test ## make test at full size, with chaos, RocksDB interchange and the README blocks
 
 .PHONY: test-tools
 test-tools:

@@ -1,13 +1,13 @@
 // Package testenv assigns tests to tiers, and provides their tools, fixtures and seeds.
 //
-// There are four tiers, and each enables the tests of the one before it:
+// Three tiers run Go tests, and each enables the tests of the one before it:
 //
-//	make test        go test -short                      needs only Go and a C compiler
-//	make test-all    go test                             adds tests that call Slow or Tool
-//	make acceptance  CAMBIUM_ACCEPTANCE=1 go test        adds tests that call Acceptance
-//	make soak        CAMBIUM_SOAK=1 go test              adds tests that call Soak
+//	make test        go test -short                  needs only Go and a C compiler
+//	make test-all    go test                         adds tests that call Slow or Tool
+//	make acceptance  CAMBIUM_ACCEPTANCE=1 go test    adds tests that call Acceptance
 //
-// make soak runs only the tests that the steps in .ci/soak name.
+// The campaign make soak sets CAMBIUM_SOAK=1, which also enables the tests that call Soak. It runs
+// only the tests that the steps in .ci/soak name.
 package testenv
 
 import (
