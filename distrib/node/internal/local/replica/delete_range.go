@@ -3,7 +3,6 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -55,17 +54,4 @@ func (r *Replica) AwaitWrites() {
 		<-b.done
 	}
 	r.awaitStripes()
-}
-
-// awaitStripes waits for the current holders of all keys' locks.
-func (r *Replica) awaitStripes() {
-	for i := range r.locks {
-		await(&r.locks[i].Mutex)
-	}
-}
-
-// await waits until the current holder of mu, if any, releases it.
-func await(mu *sync.Mutex) {
-	mu.Lock()
-	defer mu.Unlock()
 }

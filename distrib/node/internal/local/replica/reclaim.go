@@ -10,14 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
-// prefixes returns the prefixes of the replica's records and, unless it holds hints, its registers.
-func (r *Replica) prefixes() [][]byte {
-	if core.Space(r.opts.Prefix[0]) == core.SpaceHint {
-		return [][]byte{r.opts.Prefix}
-	}
-	return [][]byte{r.opts.Prefix, core.RegisterPrefix()}
-}
-
 // Drop holds the arguments of DropExpired.
 type Drop struct {
 	// Now is in Unix milliseconds. It must not be ahead of the cluster's time, because a dropped
@@ -92,13 +84,6 @@ func withoutExpired(record core.Record, now int64) core.Record {
 	}
 	return record
 }
-
-// errNamespaceDropped refuses a request from a node that has not learned of the drop yet.
-var errNamespaceDropped = fmt.Errorf("the key's namespace has been dropped: %w", core.ErrRefused)
-
-// isOrphan implements Options.IsOrphan. A writer must call it with the key's lock held, so that
-// DeleteOrphans cannot miss its write.
-func (r *Replica) isOrphan(key []byte) bool { return r.opts.IsOrphan != nil && r.opts.IsOrphan(key) }
 
 // DeleteOrphans deletes the records and the registers in a token range whose namespace had been
 // dropped before the call. It returns the size of those records. It calls pace with the size of the

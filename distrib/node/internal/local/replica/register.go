@@ -79,15 +79,6 @@ func (r *Replica) queryIndex(key []byte, fence uint64, q *register.Request) (rep
 	return s.Reply, s.Learned == nil && !needsValue && !needsData, nil
 }
 
-// applyUpdate is like update, but applies the operations with core.SyncLater.
-func (r *Replica) applyUpdate(key []byte, old, next keyState) error {
-	c := newBatch()
-	if err := r.update(c, key, old, next); err != nil {
-		return err
-	}
-	return r.apply(c, core.SyncLater)
-}
-
 // externalBytes returns the size of the separately stored values of some versions of h.
 func externalBytes(h *core.Head, some core.Record) (n int) {
 	for _, m := range h.External {
@@ -162,21 +153,4 @@ func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
 		return k, err
 	}
 	return r.load(d.Key)
-}
-
-// adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
-// must hold the key's lock.
-func (r *Replica) adopt(c *batch, key []byte, other *register.State) (changed bool, err error) {
-	k, err := r.load(key)
-	if err != nil {
-		return false, err
-	}
-	if k.head.Register != nil { // an interrupted DeleteRange may have removed only the empty entry
-		c.markInline(key)
-	}
-	next, changed := k.register.Adopt(other)
-	if !changed || r.isOrphan(key) {
-		return false, nil
-	}
-	return true, r.update(c, key, k, keyState{k.head, next})
 }

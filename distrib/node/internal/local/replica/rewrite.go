@@ -30,14 +30,6 @@ type Rewriter struct {
 	undecodable []core.Op // the deletions of the entries that raw has skipped
 }
 
-// lost returns the parts of the replica that its store refuses.
-func (r *Replica) lost() damage.Lost {
-	if g, ok := r.opts.Store.(*damage.Guard); ok && core.Space(r.opts.Prefix[0]) == core.SpaceData {
-		return g.Lost()
-	}
-	return damage.Lost{}
-}
-
 // Rewriter returns a Rewriter for core.SpaceData or core.SpaceRegister.
 func (r *Replica) Rewriter(unguarded core.Store, space core.Space, lostRecords damage.Keys) *Rewriter {
 	x := &Rewriter{live: r, space: space, lostRecords: lostRecords}
