@@ -74,9 +74,9 @@ func (r *engineReplica) contents(space core.Space) map[string]string {
 
 func openBackfillTarget(t *testing.T, fs *vfs.Mem) *engineReplica {
 	r := openEngineReplicaOn(t, fs, "db", 64<<20)
-	require.NoError(t, r.LoadDigests(16<<20))
+	require.NoError(t, r.Digests.Load(16<<20))
 	r.index()
-	require.NoError(t, r.UpdateDigests(func(int) error { return nil }))
+	require.NoError(t, r.Digests.Update(func(int) error { return nil }))
 	return r
 }
 
@@ -100,9 +100,9 @@ func (r *engineReplica) requireWhole(entries []core.PageEntry) (found int) {
 	require.Equal(r.t, found+external, len(r.contents(core.SpaceData)), "heads and values")
 	require.Equal(r.t, found, len(r.contents(core.SpaceVersion)), "versions")
 	q := &core.RangeHashesRequest{Last: math.MaxUint64, Count: 1}
-	scanned, err := replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix()}).RangeHashes(q)
+	scanned, err := replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix()}).Digests.RangeHashes(q)
 	require.NoError(r.t, err)
-	stored, err := r.RangeHashes(q)
+	stored, err := r.Digests.RangeHashes(q)
 	require.NoError(r.t, err)
 	require.Equal(r.t, scanned, stored)
 	return found
@@ -112,7 +112,7 @@ func (r *engineReplica) requireWhole(entries []core.PageEntry) (found int) {
 func mergedReplica(t *testing.T, entries []core.PageEntry, writes int) *engineReplica {
 	r := openBackfillTarget(t, vfs.NewVolatileMem())
 	for page := range slices.Chunk(entries, 1) { // too small for a backfill
-		_, err := r.Backfill(t.Context(), page)
+		_, err := r.Copier.Backfill(t.Context(), page)
 		require.NoError(t, err)
 	}
 	for i, k := range entries[:writes] {
@@ -148,7 +148,7 @@ func TestBackfillCrashes(t *testing.T) {
 		}
 		crashes <- fs.Crash(rand.New(rand.NewPCG(1, uint64(len(crashes)))))
 	})
-	_, err := r.Backfill(t.Context(), entries)
+	_, err := r.Copier.Backfill(t.Context(), entries)
 	require.NoError(t, errors.Join(err, r.Sync()))
 	fs.SetSyncHook(nil)
 	require.True(t, wrote.Load())
@@ -157,7 +157,7 @@ func TestBackfillCrashes(t *testing.T) {
 		t.Run(fmt.Sprint("crash ", i), func(t *testing.T) {
 			r := openBackfillTarget(t, <-crashes)
 			r.requireWhole(entries)
-			_, err := r.Backfill(t.Context(), entries)
+			_, err := r.Copier.Backfill(t.Context(), entries)
 			require.NoError(t, err)
 			for i, k := range entries[:writes] {
 				require.NoError(t, r.writeOver(k, i))
@@ -179,7 +179,7 @@ func TestBackfillWithWriters(t *testing.T) {
 	for half := range slices.Chunk(entries, 500) {
 		g.Go(func() {
 			for page := range slices.Chunk(half, 125) {
-				_, err := r.Backfill(t.Context(), page)
+				_, err := r.Copier.Backfill(t.Context(), page)
 				assert.NoError(t, err)
 			}
 		})
@@ -204,7 +204,7 @@ func TestQuarantineDuringBackfill(t *testing.T) {
 		snapshot := r.db().NewSnapshot()
 		failed := make(chan error)
 		go func() {
-			_, err := r.Backfill(t.Context(), entries)
+			_, err := r.Copier.Backfill(t.Context(), entries)
 			failed <- err
 		}()
 		time.Sleep(100 * time.Millisecond)
@@ -214,12 +214,12 @@ func TestQuarantineDuringBackfill(t *testing.T) {
 		start := time.Now()
 		require.NoError(t, r.guard.Quarantine(t.Context(), func() error {
 			require.ErrorIs(t, <-failed, core.ErrDamaged)
-			return r.LoadVersions(r.store)
+			return r.Versions.Load(r.store)
 		}))
 		require.Less(t, time.Since(start), 100*time.Millisecond, "virtual time")
 		require.NoError(t, snapshot.Close())
 		require.Equal(t, writes, r.requireWhole(entries))
-		_, err := r.Backfill(t.Context(), entries)
+		_, err := r.Copier.Backfill(t.Context(), entries)
 		require.NoError(t, err)
 		r.requireSame(mergedReplica(t, entries, writes))
 	})
@@ -230,7 +230,7 @@ func TestBackfillWritesOnce(t *testing.T) {
 		entries := copiedEntries(8<<20/valueBytes, valueBytes)
 		r := openBackfillTarget(t, vfs.NewVolatileMem())
 		before := r.db().Metrics().WriteStats
-		b := r.NewBackfiller()
+		b := r.Copier.NewBackfiller()
 		for page := range slices.Chunk(entries, 10) {
 			require.NoError(t, b.Add(t.Context(), page))
 		}

@@ -28,7 +28,7 @@ func tableBytesAfterPuts(t *testing.T, level api.Consistency) (total int64) {
 	c.init(t, 3)
 	c.awaitRegisters()
 	for _, n := range c.nodes { // the index counts towards the size
-		c.eventually("the index of versions is complete", func() bool { return len(n.server.Data.Unindexed()) == 0 })
+		c.eventually("the index of versions is complete", func() bool { return len(n.server.Data.Versions.Unindexed()) == 0 })
 	}
 	kv := c.kv("n1")
 	var g errgroup.Group

@@ -121,7 +121,7 @@ func writeFrozenCluster(t *testing.T, dir string) frozenCluster {
 	c.eventually("all nodes are etcd members", func() bool { return len(c.nodes["n1"].view().Topology.MetadataEndpoints) == 3 })
 	c.awaitGossip()
 	for _, n := range c.nodes {
-		c.eventually("the index of versions is complete", func() bool { return len(n.server.Data.Unindexed()) == 0 })
+		c.eventually("the index of versions is complete", func() bool { return len(n.server.Data.Versions.Unindexed()) == 0 })
 	}
 	want := c.writeFrozenKeys()
 	require.NoError(t, c.nodes["n1"].store.(*engineStore).current.Load().Flush()) // the others have only a WAL

@@ -95,10 +95,12 @@ func (n *Node) registerMetrics() {
 		PeerRequests:         n.peers.Received,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
-		Versions:             func() (int64, float64) { return n.server.Data.ValuesLoaded(), n.server.Data.Unindexed().Share() },
-		ReplicaReads:         n.server.Handler.ReplicaReads,
-		ReadReplicas:         n.server.Service.ReadReplicas,
-		Watches:              func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
+		Versions: func() (int64, float64) {
+			return n.server.Data.ValuesLoaded(), n.server.Data.Versions.Unindexed().Share()
+		},
+		ReplicaReads: n.server.Handler.ReplicaReads,
+		ReadReplicas: n.server.Service.ReadReplicas,
+		Watches:      func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
 	}
 	if n.cfg.security != nil {
 		s.CertificateExpiry = func() time.Time {

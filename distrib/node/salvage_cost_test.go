@@ -61,7 +61,7 @@ func TestQuarantineReadsOneTable(t *testing.T) {
 				readWhileSuspended.Store(filepath.Base(name), r.guard.Suspended())
 				return false
 			}})
-			require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.LoadVersions(r.store) }))
+			require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.Versions.Load(r.store) }))
 			for _, table := range tables {
 				info, err := os.Stat(table)
 				suspended, read := readWhileSuspended.Load(filepath.Base(table))

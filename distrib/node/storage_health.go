@@ -108,7 +108,7 @@ func (n *Node) sampleStorage(context.Context) {
 	s.engine, s.failure = n.store.Stats()
 	s.free, s.total, _ = sysinfo.DiskSpace(n.dataDir()) // unknown after an error
 	s.bulkPaused = n.headroom.paused()
-	s.partitions = n.server.Data.LargePartitions(maxPartitionKeys, maxPartitionBytes)
+	s.partitions = n.server.Data.Digests.LargePartitions(maxPartitionKeys, maxPartitionBytes)
 	s.at = time.Now()
 	n.storage.Store(s)
 }

@@ -49,7 +49,7 @@ func openEngineReplicaOn(t *testing.T, fs engine.FS, dir string, memory int64) *
 	require.NoError(t, err)
 	epochs.StartFor("cluster", time.Unix(0, 0))
 	r.Replica = replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs, BackfillBytes: backfillBytes(memory)})
-	require.NoError(t, r.LoadVersions(r.guard))
+	require.NoError(t, r.Versions.Load(r.guard))
 	return r
 }
 
@@ -135,11 +135,11 @@ func TestDamageToOneFamily(t *testing.T) {
 
 			r = openEngineReplica(t, dir, 64<<20)
 			if verifyAll(t, r.store) != nil {
-				require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.LoadVersions(r.store) }))
+				require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.Versions.Load(r.store) }))
 			}
 			lost := r.guard.Lost().Records
 			require.Equal(t, c.inValues, len(lost) > 0)
-			require.True(t, c.inValues || len(r.Unindexed()) > 0)
+			require.True(t, c.inValues || len(r.Versions.Unindexed()) > 0)
 			readAll := func() (valuesLoaded int64) {
 				before := r.ValuesLoaded()
 				for i, dot := range latest {

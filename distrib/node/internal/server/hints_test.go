@@ -61,7 +61,7 @@ func TestLowSpaceRefusesOnlyBulkWrites(t *testing.T) {
 	_, err := s.Handler.MergePage(t.Context(), page)
 	require.ErrorIs(t, err, core.ErrDiskFull)
 	registers := []core.PageEntry{{Key: key, Register: register.AppendState(nil, &register.State{Promised: register.Ballot{Epoch: 1}})}}
-	require.ErrorIs(t, s.Data.AdoptPage(registers), core.ErrDiskFull)
+	require.ErrorIs(t, s.Data.Copier.AdoptPage(registers), core.ErrDiskFull)
 	require.ErrorIs(t, storeLargeHint(s, "k"), core.ErrDiskFull)
 
 	s.Handler.StartMerge(&core.MergeRequest{Key: key, Record: record, Sync: core.SyncLater}, func(_ int, e error) { err = e })
@@ -69,7 +69,7 @@ func TestLowSpaceRefusesOnlyBulkWrites(t *testing.T) {
 	_, err = s.Handler.MergePage(t.Context(), page)
 	require.NoError(t, err, "a record that the node has already")
 	registers[0].Register = register.AppendState(nil, &register.State{})
-	require.NoError(t, s.Data.AdoptPage(registers), "a register that changes nothing")
+	require.NoError(t, s.Data.Copier.AdoptPage(registers), "a register that changes nothing")
 	record[0].Dot.Counter, record[0].Value.Deleted = 2, true
 	_, err = s.Handler.MergePage(t.Context(), page)
 	require.NoError(t, err, "a tombstone")

@@ -229,7 +229,7 @@ func (s *Server) openStorage() (err error) {
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches, BackfillBytes: s.opts.BackfillBytes,
 	})
-	if err := errors.Join(s.Data.LoadVersions(store), repair.LoadDigests(s.Data, s.opts.DigestLeafBytes)); err != nil {
+	if err := errors.Join(s.Data.Versions.Load(store), repair.LoadDigests(s.Data, s.opts.DigestLeafBytes)); err != nil {
 		return err
 	}
 	s.Hints, err = hint.Open(hint.Options{

@@ -99,7 +99,7 @@ func TestFullHistoryRefusesWrites(t *testing.T) {
 		full.Value.History = append(full.Value.History, register.HistoryEntry{Op: distrib.OpID{1, byte(i), byte(i >> 8)}, Time: s.timestamp()})
 	}
 	for _, n := range s.nodes {
-		require.NoError(t, n.handler.Data.AdoptPage([]core.PageEntry{{Key: []byte("k"), Register: register.AppendState(nil, &full)}}))
+		require.NoError(t, n.handler.Data.Copier.AdoptPage([]core.PageEntry{{Key: []byte("k"), Register: register.AppendState(nil, &full)}}))
 	}
 	for i, n := range s.nodes {
 		for _, o := range []register.Operation{putOp("v"), s.identifiedPut(i), statusOf(s.identifiedPut(i))} {

@@ -112,9 +112,9 @@ func TestExpiredTicket(t *testing.T) {
 
 		c.floor.Epoch = c.epoch
 		for _, n := range c.nodes {
-			_, err := n.Data.MarkDead(1, func(int) error { return nil }, func([]byte) {})
+			_, err := n.Data.Reaper.MarkDead(1, func(int) error { return nil }, func([]byte) {})
 			require.NoError(t, err)
-			require.NoError(t, n.Data.Reap(t.Context(), c.floor, func([]byte) bool { return true }, func([]byte, core.Record) {}))
+			require.NoError(t, n.Data.Reaper.Reap(t.Context(), c.floor, func([]byte) bool { return true }, func([]byte, core.Record) {}))
 		}
 		c.writes = 0
 		require.ErrorIs(t, errOf(c.store(co, key, ticket, "old", o)), ErrTicketExpired)

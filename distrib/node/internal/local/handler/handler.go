@@ -109,9 +109,9 @@ func (h *Handler) MergePage(ctx context.Context, r *core.MergePageRequest) (chan
 		return 0, err
 	}
 	if h.Restoring != nil && h.Restoring() {
-		changed, err = h.Data.Backfill(ctx, r.Entries)
+		changed, err = h.Data.Copier.Backfill(ctx, r.Entries)
 	} else {
-		changed, err = h.Data.MergePage(r.Entries)
+		changed, err = h.Data.Copier.MergePage(r.Entries)
 	}
 	if err != nil || mutants.Enabled(mutants.SkipPageSync) {
 		return changed, err
@@ -167,7 +167,7 @@ func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]
 	if r.Delegate != 0 {
 		return nil, h.AcceptDelegation(r)
 	}
-	return h.Data.RangeHashes(r)
+	return h.Data.Digests.RangeHashes(r)
 }
 
 // StartStep implements transport.Handler. It never waits for another node, because a rebalance can

@@ -133,7 +133,7 @@ func (d *drainer) deliver(entries []core.PageEntry) error {
 		return err
 	}
 	d.target.stats.delivered.Add(int64(len(entries)))
-	return d.target.RemovePage(entries)
+	return d.target.Copier.RemovePage(entries)
 }
 
 // deliverAroundDamage delivers hints one by one, and returns those that the recipient accepted. It

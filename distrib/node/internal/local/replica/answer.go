@@ -12,13 +12,13 @@ import (
 // Answer returns the reply to a coordinator's read. It ignores q.HintFor and q.AllowIncomplete. A
 // key without a register costs the same whatever q.Acceptor is.
 func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
-	if r.isOrphan(q.Key) {
+	if r.store.isOrphan(q.Key) {
 		return nil, errNamespaceDropped
 	}
 	var h core.Head
 	var err error
 	if q.OmitValues || q.Digest {
-		if h, err = r.readVersions(q.Key); err != nil {
+		if h, err = r.Versions.readVersions(q.Key); err != nil {
 			return nil, fmt.Errorf("read versions of %q: %w", q.Key, err)
 		}
 	} else if h, err = r.getWithin(q.Key, q.MaxBytes); err != nil {
@@ -62,9 +62,9 @@ func (r *Replica) acceptorStatus(q *core.ReadRequest, h *core.Head) (status core
 	var state register.State
 	inlinedSince := false
 	if h.Register != nil {
-		state, err = r.decodeInline(q.Key, h)
+		state, err = r.store.decodeInline(q.Key, h)
 	} else {
-		state, inlinedSince, err = r.readSeparate(q.Key)
+		state, inlinedSince, err = r.store.readSeparate(q.Key)
 	}
 	if inlinedSince {
 		state, err = r.Register(q.Key)
@@ -83,7 +83,7 @@ func (r *Replica) coveredBallot(q *core.ReadRequest, h *core.Head) ([4]uint64, e
 	if h.Register != nil || q.OmitValues || q.Digest { // the index has nothing to add
 		return h.Covered, nil
 	}
-	entry, found, err := r.readIndex(q.Key)
+	entry, found, err := r.Versions.readIndex(q.Key)
 	if !found || !vclock.SameVersions(entry.Record, h.Record) { // a write may have replaced h
 		return [4]uint64{}, err
 	}

@@ -41,23 +41,23 @@ const (
 
 var errMergeIsCheaper = errors.New("too few of the range's records are new for a backfill")
 
-// Backfiller collects pages for Replica.Backfill. It needs no cleanup, and is not safe for
+// Backfiller collects pages for Copier.Backfill. It needs no cleanup, and is not safe for
 // concurrent use.
 type Backfiller struct {
-	replica *Replica
+	copier  *Copier
 	entries []core.PageEntry
 	bytes   int
 	changed int
 }
 
 // NewBackfiller returns an empty Backfiller.
-func (r *Replica) NewBackfiller() *Backfiller { return &Backfiller{replica: r} }
+func (cp *Copier) NewBackfiller() *Backfiller { return &Backfiller{copier: cp} }
 
 // Add retains a page, and calls Flush once the pages take Options.BackfillBytes.
 func (b *Backfiller) Add(ctx context.Context, page []core.PageEntry) error {
 	b.entries = append(b.entries, page...)
 	b.bytes += core.PageBytes(page) + len(page)*entryMemoryBytes
-	if b.bytes < b.replica.opts.BackfillBytes {
+	if b.bytes < b.copier.backfillBytes {
 		return nil
 	}
 	return b.Flush(ctx)
@@ -65,7 +65,7 @@ func (b *Backfiller) Add(ctx context.Context, page []core.PageEntry) error {
 
 // Flush stores the collected pages. It discards them even after an error.
 func (b *Backfiller) Flush(ctx context.Context) error {
-	changed, err := b.replica.Backfill(ctx, b.entries)
+	changed, err := b.copier.Backfill(ctx, b.entries)
 	clear(b.entries)
 	b.entries = b.entries[:0]
 	b.bytes = 0
@@ -79,12 +79,12 @@ func (b *Backfiller) Changed() int { return b.changed }
 // Backfill has the effect of MergePage and AdoptPage, but is much cheaper for many adjacent keys
 // that the replica lacks. The Register of an entry is empty, or is a core.Head.Register that has
 // accepted the entry's record. Only the replica with core.DataPrefix may call Backfill.
-func (r *Replica) Backfill(ctx context.Context, entries []core.PageEntry) (changed int, err error) {
+func (cp *Copier) Backfill(ctx context.Context, entries []core.PageEntry) (changed int, err error) {
 	rest := entries
-	if r.isWorthBackfill(core.PageBytes(entries)) {
-		b := newBackfill(r, entries)
+	if cp.isWorthBackfill(core.PageBytes(entries)) {
+		b := newBackfill(cp, entries)
 		// If the backfill fails, the merge below stores all entries and reports any lasting error.
-		if r.opts.Bulk.Write(entries, func() error { return b.run(ctx) }) == nil {
+		if cp.bulk.Write(entries, func() error { return b.run(ctx) }) == nil {
 			rest = b.rest
 			changed = b.changed
 		}
@@ -96,14 +96,14 @@ func (r *Replica) Backfill(ctx context.Context, entries []core.PageEntry) (chang
 		page := firstPage(rest)
 		rest = rest[len(page):]
 		var merged int
-		merged, err = r.mergeWithRegisters(page)
+		merged, err = cp.mergeWithRegisters(page)
 		changed += merged
 	}
 	return changed, err
 }
 
-func (r *Replica) isWorthBackfill(bytes int) bool {
-	return bytes > min(minBackfillBytes, r.opts.BackfillBytes/8)
+func (cp *Copier) isWorthBackfill(bytes int) bool {
+	return bytes > min(minBackfillBytes, cp.backfillBytes/8)
 }
 
 // firstPage returns as many of entries as one batch should lock and write.
@@ -117,7 +117,7 @@ func firstPage(entries []core.PageEntry) []core.PageEntry {
 }
 
 // mergeWithRegisters is Backfill with ordinary writes.
-func (r *Replica) mergeWithRegisters(entries []core.PageEntry) (changed int, err error) {
+func (cp *Copier) mergeWithRegisters(entries []core.PageEntry) (changed int, err error) {
 	var registers []core.PageEntry
 	for _, k := range entries {
 		s, err := inlineRegister(k)
@@ -128,10 +128,10 @@ func (r *Replica) mergeWithRegisters(entries []core.PageEntry) (changed int, err
 			registers = append(registers, core.PageEntry{Key: k.Key, Register: register.AppendState(nil, &s)})
 		}
 	}
-	if changed, err = r.MergePage(entries); err != nil {
+	if changed, err = cp.MergePage(entries); err != nil {
 		return changed, err
 	}
-	return changed, r.AdoptPage(registers)
+	return changed, cp.AdoptPage(registers)
 }
 
 // inlineRegister returns the register of an entry for Backfill, or the zero state.
@@ -148,7 +148,7 @@ func inlineRegister(k core.PageEntry) (s register.State, err error) {
 
 // backfill is one call of core.Store.Backfill.
 type backfill struct {
-	*Replica
+	*Copier
 	entries         []core.PageEntry
 	index           map[string]int // the position of each key's last entry
 	lowest, highest []byte         // of those keys
@@ -164,15 +164,15 @@ type backfill struct {
 	changed int
 }
 
-func newBackfill(r *Replica, entries []core.PageEntry) *backfill {
+func newBackfill(cp *Copier, entries []core.PageEntry) *backfill {
 	b := &backfill{
-		Replica: r, entries: entries, index: make(map[string]int, len(entries)), pending: make([][]core.Op, len(entries)),
+		Copier: cp, entries: entries, index: make(map[string]int, len(entries)), pending: make([][]core.Op, len(entries)),
 		prepared: make(chan struct{}), done: make(chan struct{}), batch: new(batch),
 	}
 	var lower, upper []byte
 	for i, k := range entries {
 		b.index[string(k.Key)] = i
-		head := r.headKey(k.Key)
+		head := cp.store.headKey(k.Key)
 		if i == 0 || bytes.Compare(head, lower) < 0 {
 			lower = head
 			b.lowest = k.Key
@@ -186,12 +186,12 @@ func newBackfill(r *Replica, entries []core.PageEntry) *backfill {
 }
 
 func (b *backfill) run(ctx context.Context) error {
-	b.deleteMu.Lock() // keeps the digests unknown
-	defer b.deleteMu.Unlock()
-	b.backfilling.Store(b)
-	b.awaitStripes() // first, or the store would let those writes hide a part of a record
+	b.locks.rangeMu.Lock() // keeps the digests unknown
+	defer b.locks.rangeMu.Unlock()
+	b.locks.backfilling.Store(b)
+	b.locks.awaitStripes() // first, or the store would let those writes hide a part of a record
 	admitWriters := sync.OnceFunc(func() { close(b.prepared) })
-	err := b.opts.Store.Backfill(ctx, func() ([]core.Op, error) {
+	err := b.store.Backfill(ctx, func() ([]core.Op, error) {
 		defer admitWriters()
 		ops, err := b.prepare()
 		if err != nil {
@@ -199,17 +199,17 @@ func (b *backfill) run(ctx context.Context) error {
 		}
 		return ops, err
 	})
-	b.backfilling.Store(nil)
+	b.locks.backfilling.Store(nil)
 	admitWriters()
 	close(b.done)
-	b.awaitStripes() // a writer may still be using the buffers
+	b.locks.awaitStripes() // a writer may still be using the buffers
 	if err != nil {
 		b.batch.sizeDelta = 0
 	}
 	// The batch has no operations left, so this only reports its changes and releases it.
 	b.batch.ops = nil
 	b.batch.unsynced = nil
-	return errors.Join(err, b.apply(b.batch, core.SyncLater))
+	return errors.Join(err, b.writer.apply(b.batch, core.SyncLater))
 }
 
 // prepare runs steps 2 and 3, and returns the operations for step 4.
@@ -221,7 +221,7 @@ func (b *backfill) prepare() ([]core.Op, error) {
 	ops := make([]core.Op, 0, 2*len(b.entries))
 	var early []core.Op
 	for i, k := range b.entries {
-		if stored[i] || b.index[string(k.Key)] != i || b.isOrphan(k.Key) {
+		if stored[i] || b.index[string(k.Key)] != i || b.store.isOrphan(k.Key) {
 			b.rest = append(b.rest, k)
 			continue
 		}
@@ -242,7 +242,8 @@ func (b *backfill) prepare() ([]core.Op, error) {
 	if !b.isWorthBackfill(core.PageBytes(b.entries) - core.PageBytes(b.rest)) {
 		return nil, errMergeIsCheaper
 	}
-	return ops, b.storeEarly(append(early, b.dropDigests()...))
+	early = append(early, b.digests.drop(ring.TokenOf(b.lowest).Hi, ring.TokenOf(b.highest).Hi)...)
+	return ops, b.storeEarly(early)
 }
 
 // storeEarly applies the operations of step 3. The records bypass the WAL and survive a dropped
@@ -252,27 +253,27 @@ func (b *backfill) storeEarly(ops []core.Op) error {
 	if len(ops) == 0 {
 		return nil
 	}
-	if err := b.opts.Store.Apply(ops, core.SyncNow); err != nil {
+	if err := b.store.Apply(ops, core.SyncNow); err != nil {
 		return err
 	}
-	return b.opts.Store.Apply(ops[len(ops)-1:], core.SyncLater)
+	return b.store.Apply(ops[len(ops)-1:], core.SyncLater)
 }
 
 // findStored reports for each entry whether the store has a record or a register of its key.
 func (b *backfill) findStored() ([]bool, error) {
 	stored := make([]bool, len(b.entries))
 	budget := maxRewriteRatio * (core.PageBytes(b.entries) + len(b.entries)*versionEntryBytes)
-	for _, prefix := range [][]byte{b.opts.Prefix, core.RegisterPrefix()} {
+	for _, prefix := range [][]byte{b.store.prefix, core.RegisterPrefix()} {
 		lower := core.HeadKey(prefix, ring.TokenOf(b.lowest).Hi, b.lowest)
 		upper := append(core.HeadKey(prefix, ring.TokenOf(b.highest).Hi, b.highest), 0)
-		if err := b.opts.Store.Scan(lower, upper, func(storeKey, value []byte) error {
+		if err := b.store.Scan(lower, upper, func(storeKey, value []byte) error {
 			budget -= len(storeKey) + len(value)
 			if budget < 0 {
 				return errMergeIsCheaper
 			}
 			_, key, _, err := core.ParseKey(prefix, storeKey)
 			if err != nil {
-				return b.undecodable(storeKey, err)
+				return b.store.undecodable(storeKey, err)
 			}
 			if i, ok := b.index[string(key)]; ok {
 				stored[i] = true
@@ -294,23 +295,10 @@ func (b *backfill) encode(k core.PageEntry) error {
 	next := keyState{head: core.Head{Record: k.Record}}
 	next.register, _ = next.register.Adopt(&other)
 	b.batch.ops = b.batch.ops[:0]
-	return b.update(b.batch, k.Key, keyState{}, next)
+	return b.writer.update(b.batch, k.Key, keyState{}, next)
 }
 
-// dropDigests forgets the digests of the range, and returns the deletions of their entries. It
-// includes entries that are already deleted, because a dropped tail could bring those back.
-func (b *backfill) dropDigests() (ops []core.Op) {
-	if !b.digests.active() || mutants.Enabled(mutants.KeepDigestsInBackfill) {
-		return nil
-	}
-	b.digests.each(ring.TokenOf(b.lowest).Hi, ring.TokenOf(b.highest).Hi, func(n *digestNode) {
-		b.digests.forget(n)
-		ops = append(ops, n.op())
-	})
-	return ops
-}
-
-// admit lets a writer use key, as in steps 1 and 4. Its result is as for Replica.admit. b may be
+// admit lets a writer use key, as in steps 1 and 4. Its result is as for keyLocks.admit. b may be
 // nil.
 func (b *backfill) admit(key []byte) <-chan struct{} {
 	if b == nil {
@@ -328,8 +316,8 @@ func (b *backfill) admit(key []byte) <-chan struct{} {
 	if len(b.pending[i]) == 0 {
 		return nil
 	}
-	err := b.opts.Store.Apply(b.pending[i], core.SyncLater)
-	b.stripeOf(key).needsSync = b.syncsStarted.Load() + 1
+	err := b.store.Apply(b.pending[i], core.SyncLater)
+	b.locks.markUnsynced(b.locks.stripeOf(key))
 	if err != nil {
 		return b.done
 	}

@@ -36,7 +36,7 @@ func TestBackfilledRegisterSurvivesDroppedTail(t *testing.T) {
 	require.NoError(t, err)
 	opts := Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs, BackfillBytes: 1}
 	at := register.Ballot{Epoch: 1, Time: 1, Node: 2, Incarnation: 1}
-	_, err = New(opts).Backfill(t.Context(), []core.PageEntry{{
+	_, err = New(opts).Copier.Backfill(t.Context(), []core.PageEntry{{
 		Key:      []byte("k"),
 		Record:   core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{ActorEpoch: 1}, Counter: 1}, Value: data("v")}},
 		Register: register.AppendState(nil, &register.State{Promised: at, Accepted: at}),
@@ -59,8 +59,8 @@ func TestDroppedTailRestoresNoDigestOverBackfill(t *testing.T) {
 	leaf.first = ring.TokenOf(key).Hi >> leaf.shift << leaf.shift
 	require.NoError(t, s.Apply([]core.Op{leaf.op()}, core.SyncNow))
 	r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs, BackfillBytes: 1})
-	require.NoError(t, r.LoadDigests(1<<20))
-	r.ForgetDigests(0, math.MaxUint64)
+	require.NoError(t, r.Digests.Load(1<<20))
+	r.Digests.forgetRange(0, math.MaxUint64)
 
 	neighbor := []byte("b")
 	for ring.TokenOf(neighbor).Hi>>leaf.shift != leaf.first>>leaf.shift {
@@ -69,7 +69,7 @@ func TestDroppedTailRestoresNoDigestOverBackfill(t *testing.T) {
 	record := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: data("v")}}
 	_, err = r.Merge(neighbor, record, core.SyncLater)
 	require.NoError(t, err)
-	_, err = r.Backfill(t.Context(), []core.PageEntry{{Key: key, Record: record}})
+	_, err = r.Copier.Backfill(t.Context(), []core.PageEntry{{Key: key, Record: record}})
 	require.NoError(t, err)
 	require.True(t, s.DroppedTail)
 	_, err = s.Get(leaf.op().Key)

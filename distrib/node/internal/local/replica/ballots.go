@@ -9,13 +9,13 @@ import (
 
 // ballots returns the state of the register of key, without its value. It needs no value
 // of an inline register.
-func (r *Replica) ballots(key []byte) (register.State, error) {
-	defer r.lock(key).Unlock()
-	s, inline, err := r.readSeparate(key)
+func (cp *Copier) ballots(key []byte) (register.State, error) {
+	defer cp.locks.lock(key).Unlock()
+	s, inline, err := cp.store.readSeparate(key)
 	if inline {
 		var h core.Head
-		if h, err = r.readVersions(key); err == nil && h.Register != nil {
-			s, err = r.decodeInline(key, &h)
+		if h, err = cp.versions.readVersions(key); err == nil && h.Register != nil {
+			s, err = cp.store.decodeInline(key, &h)
 		}
 	}
 	if err != nil {
@@ -26,7 +26,7 @@ func (r *Replica) ballots(key []byte) (register.State, error) {
 
 // listBallots adds an entry of core.ListBallots to a page.
 func (r *Replica) listBallots(b *pageBuilder, key []byte) error {
-	s, err := r.ballots(key)
+	s, err := r.Copier.ballots(key)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (r *Replica) listBallots(b *pageBuilder, key []byte) error {
 
 // AdoptBallots is like AdoptPage for the entries of core.ListBallots, which have no values. It
 // skips each entry whose value this replica lacks, and sets the same index in missing.
-func (r *Replica) AdoptBallots(entries []core.PageEntry) (missing []bool, err error) {
+func (cp *Copier) AdoptBallots(entries []core.PageEntry) (missing []bool, err error) {
 	missing = make([]bool, len(entries))
 	var promises []core.PageEntry
 	for i, k := range entries {
@@ -46,7 +46,7 @@ func (r *Replica) AdoptBallots(entries []core.PageEntry) (missing []bool, err er
 		if err != nil {
 			return nil, fmt.Errorf("decode ballots of %q: %w", k.Key, err)
 		}
-		switch own, err := r.ballots(k.Key); {
+		switch own, err := cp.ballots(k.Key); {
 		case err != nil:
 			return nil, err
 		case other.Accepted.Compare(own.Accepted) > 0:
@@ -55,5 +55,5 @@ func (r *Replica) AdoptBallots(entries []core.PageEntry) (missing []bool, err er
 			promises = append(promises, core.PageEntry{Key: k.Key, Register: register.AppendState(nil, &register.State{Promised: other.Promised})})
 		}
 	}
-	return missing, r.AdoptPage(promises)
+	return missing, cp.AdoptPage(promises)
 }

@@ -31,6 +31,31 @@ const maxPooledBuf = 8 * core.MaxInlineBytes
 
 func newBatch() *batch { return batchPool.Get().(*batch) }
 
+// release returns c and its buffers to their pools.
+func (c *batch) release() {
+	for _, b := range c.bufs {
+		if cap(*b) <= maxPooledBuf {
+			bufPool.Put(b)
+		}
+	}
+	if cap(c.ops) <= maxPooledOps {
+		clear(c.ops)
+		clear(c.bufs)
+		clear(c.changedKeys)
+		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], changes: c.changes[:0], changedKeys: c.changedKeys[:0], unsynced: c.unsynced[:0]}
+		batchPool.Put(c)
+	}
+}
+
+// applyDerived writes and releases a batch that changes no record and no register.
+func (c *batch) applyDerived(s core.Store) error {
+	defer c.release()
+	if len(c.ops) == 0 {
+		return nil
+	}
+	return s.Apply(c.ops, core.SyncLater)
+}
+
 // put adds a write of value, a buffer from bufPool. The batch takes ownership of the buffer.
 func (c *batch) put(key []byte, value *[]byte) {
 	c.bufs = append(c.bufs, value)

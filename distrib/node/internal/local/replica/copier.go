@@ -8,15 +8,28 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
-// MergePage is like Merge for each entry, but writes them in few batches. It returns the number of
-// entries that have added a version. The records become durable with the next Sync. After an error,
-// some of them may have been merged.
-func (r *Replica) MergePage(entries []core.PageEntry) (changed int, err error) {
+// Copier stores the pages of records and registers that repair, rebalancing and hints move between
+// replicas.
+type Copier struct {
+	store    *recordStore
+	locks    *keyLocks
+	versions *VersionIndex
+	digests  *DigestTree
+	writer   *writer
+
+	bulk          core.BulkGate
+	backfillBytes int
+}
+
+// MergePage is like Replica.Merge for each entry, but writes them in few batches. It returns the
+// number of entries that have added a version. The records become durable with the next Sync. After
+// an error, some of them may have been merged.
+func (cp *Copier) MergePage(entries []core.PageEntry) (changed int, err error) {
 	merge := func(k *core.PageEntry, h core.Head) (core.Head, bool) {
-		next := core.Head{LastDot: r.lastDot(k.Key, h.LastDot), HasRegister: h.HasRegister, Record: vclock.Merge(h.Record, k.Record)}
-		return next, !vclock.SameVersions(h.Record, next.Record) && !r.isOrphan(k.Key)
+		next := core.Head{LastDot: cp.writer.lastDot(k.Key, h.LastDot), HasRegister: h.HasRegister, Record: vclock.Merge(h.Record, k.Record)}
+		return next, !vclock.SameVersions(h.Record, next.Record) && !cp.store.isOrphan(k.Key)
 	}
-	if changed, err = r.updateRecords(entries, r.opts.Bulk, merge); err != nil {
+	if changed, err = cp.updateRecords(entries, cp.bulk, merge); err != nil {
 		return changed, fmt.Errorf("merge a page of %d records: %w", len(entries), err)
 	}
 	return changed, nil
@@ -24,8 +37,8 @@ func (r *Replica) MergePage(entries []core.PageEntry) (changed int, err error) {
 
 // RemovePage deletes the records that still have exactly the versions of their entries. The
 // deletions become durable with the next Sync.
-func (r *Replica) RemovePage(entries []core.PageEntry) error {
-	_, err := r.updateRecords(entries, nil, func(k *core.PageEntry, h core.Head) (core.Head, bool) {
+func (cp *Copier) RemovePage(entries []core.PageEntry) error {
+	_, err := cp.updateRecords(entries, nil, func(k *core.PageEntry, h core.Head) (core.Head, bool) {
 		return core.Head{}, len(h.Record) > 0 && vclock.SameVersions(h.Record, k.Record)
 	})
 	if err != nil {
@@ -36,16 +49,16 @@ func (r *Replica) RemovePage(entries []core.PageEntry) error {
 
 // updateRecords calls update with the head of each entry's key, and stores the results for which
 // update returns true. It returns their number. Only those entries must pass gate.
-func (r *Replica) updateRecords(
+func (cp *Copier) updateRecords(
 	entries []core.PageEntry, gate core.BulkGate, update func(k *core.PageEntry, h core.Head) (core.Head, bool),
 ) (changed int, err error) {
-	err = r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
+	err = cp.locks.forEachGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
 		var needed, stored []core.PageEntry
 		for _, i := range group {
 			key := entries[i].Key
-			head := r.headKey(key)
-			h, err := r.headForUpdate(&entries[i], update)
+			head := cp.store.headKey(key)
+			h, err := cp.headForUpdate(&entries[i], update)
 			if err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
@@ -53,7 +66,7 @@ func (r *Replica) updateRecords(
 			if !ok {
 				continue
 			}
-			if err := r.replace(c, key, head, h, next); err != nil {
+			if err := cp.writer.replace(c, key, head, h, next); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
 			needed = append(needed, entries[i])
@@ -62,11 +75,11 @@ func (r *Replica) updateRecords(
 		if len(stored) == 0 {
 			return nil
 		}
-		if err := gate.Write(needed, func() error { return r.apply(c, core.SyncLater) }); err != nil {
+		if err := gate.Write(needed, func() error { return cp.writer.apply(c, core.SyncLater) }); err != nil {
 			return err
 		}
 		for _, k := range stored {
-			r.noteStored(k.Key, k.Record, core.SyncLater)
+			cp.writer.noteStored(k.Key, k.Record, core.SyncLater)
 		}
 		changed += len(stored)
 		return nil
@@ -76,8 +89,8 @@ func (r *Replica) updateRecords(
 
 // headForUpdate is like headForMerge, but also reads no value if update leaves the record alone.
 // That is the case on most owners of a hinted write.
-func (r *Replica) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry, h core.Head) (core.Head, bool)) (core.Head, error) {
-	h, found, err := r.readIndex(k.Key)
+func (cp *Copier) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry, h core.Head) (core.Head, bool)) (core.Head, error) {
+	h, found, err := cp.versions.readIndex(k.Key)
 	if err != nil {
 		return h, err
 	}
@@ -86,20 +99,20 @@ func (r *Replica) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry
 			return h, nil
 		}
 	}
-	return r.readHead(k.Key)
+	return cp.store.readHead(k.Key)
 }
 
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes
 // become durable with the next Sync. After an error, some of them may have been made.
-func (r *Replica) AdoptPage(entries []core.PageEntry) error {
-	return r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
+func (cp *Copier) AdoptPage(entries []core.PageEntry) error {
+	return cp.locks.forEachGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
 		var needed []core.PageEntry
 		for _, i := range group {
 			changed := false
 			other, err := register.DecodeState(entries[i].Register)
 			if err == nil {
-				changed, err = r.adopt(c, entries[i].Key, &other)
+				changed, err = cp.writer.adopt(c, entries[i].Key, &other)
 			}
 			if err != nil {
 				return fmt.Errorf("copy register state of %q: %w", entries[i].Key, err)
@@ -108,6 +121,6 @@ func (r *Replica) AdoptPage(entries []core.PageEntry) error {
 				needed = append(needed, entries[i])
 			}
 		}
-		return r.opts.Bulk.Write(needed, func() error { return r.apply(c, core.SyncLater) })
+		return cp.bulk.Write(needed, func() error { return cp.writer.apply(c, core.SyncLater) })
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -35,6 +36,16 @@ import (
 //
 // A build stores a unique number before and after its scan. If the two are equal, the index has not
 // been discarded since the scan began.
+
+// DeadlineIndex is the index of deadlines of a Replica.
+type DeadlineIndex struct {
+	store    *recordStore
+	locks    *keyLocks
+	versions *VersionIndex
+	epochs   *ActorEpochs // numbers the builds
+
+	building atomic.Bool // buildIndex is scanning
+}
 
 // queue is a part of the index. The values are stored.
 type queue byte
@@ -112,14 +123,14 @@ const duePageKeys = 128
 
 // scanDue calls visit with pages of the entries of queue q that are due by millis. The entries may
 // be stale. No scan of the store is open during visit.
-func (r *Replica) scanDue(prefix []byte, q queue, millis int64, visit func(page []dueKey) error) error {
+func (x *DeadlineIndex) scanDue(prefix []byte, q queue, millis int64, visit func(page []dueKey) error) error {
 	lower, upper := deadline{q, 0}.storeKey(prefix, nil), deadline{q, max(millis, 0) + 1}.storeKey(prefix, nil)
 	header := len(lower)
 	for {
 		var page []dueKey
-		err := r.opts.Store.Scan(lower, upper, func(k, _ []byte) error {
+		err := x.store.Scan(lower, upper, func(k, _ []byte) error {
 			if len(k) <= header {
-				return r.undecodable(k, fmt.Errorf("store key %x is not a valid entry of the index of deadlines", k))
+				return x.store.undecodable(k, fmt.Errorf("store key %x is not a valid entry of the index of deadlines", k))
 			}
 			page = append(page, dueKey{key: bytes.Clone(k[header:]), deadline: deadline{q, int64(binary.BigEndian.Uint64(k[header-8:]))}})
 			if len(page) == duePageKeys {
@@ -140,12 +151,12 @@ func (r *Replica) scanDue(prefix []byte, q queue, millis int64, visit func(page 
 
 // loadDue reads the state of k. If the entry is stale, loadDue adds its deletion to c and returns
 // false. The caller must hold the key's lock.
-func (r *Replica) loadDue(c *batch, prefix []byte, k *dueKey) (current bool, err error) {
+func (x *DeadlineIndex) loadDue(c *batch, prefix []byte, k *dueKey) (current bool, err error) {
 	isRegister := core.Space(prefix[0]) == core.SpaceRegister
 	// If a record with one version is due, that version has no value worth keeping.
-	k.head, err = r.headForWrite(k.key, func(old core.Record) bool { return !isRegister && len(old) == 1 })
+	k.head, err = x.versions.headForWrite(k.key, func(old core.Record) bool { return !isRegister && len(old) == 1 })
 	if err == nil && (isRegister || k.head.HasRegister) {
-		k.register, err = r.registerOf(k.key, &k.head)
+		k.register, err = x.store.registerOf(k.key, &k.head)
 	}
 	if err != nil {
 		return false, fmt.Errorf("key %q: %w", k.key, err)
@@ -163,17 +174,17 @@ func (r *Replica) loadDue(c *batch, prefix []byte, k *dueKey) (current bool, err
 
 // scanDead visits the records or the registers that may have been dead at a time. It holds no lock
 // during visit, and calls pace with the size of each. It fails unless the index is complete.
-func (r *Replica) scanDead(prefix []byte, millis int64, pace func(bytes int) error, visit func(k *dueKey) error) error {
-	build, err := r.buildIndex(pace)
+func (x *DeadlineIndex) scanDead(prefix []byte, millis int64, pace func(bytes int) error, visit func(k *dueKey) error) error {
+	build, err := x.buildIndex(pace)
 	// DropExpired moves keys from the first queue to the second, so this order misses none. The
 	// scan may visit a key twice.
 	for _, q := range []queue{queueExpiring, queueDead} {
 		if err != nil {
 			return err
 		}
-		err = r.scanDue(prefix, q, millis, func(page []dueKey) error {
+		err = x.scanDue(prefix, q, millis, func(page []dueKey) error {
 			for _, k := range page {
-				current, err := r.checkDue(prefix, &k)
+				current, err := x.checkDue(prefix, &k)
 				if err = cmp.Or(err, pace(k.bytes)); err == nil && current {
 					err = visit(&k)
 				}
@@ -184,18 +195,18 @@ func (r *Replica) scanDead(prefix []byte, millis int64, pace func(bytes int) err
 			return nil
 		})
 	}
-	if now, readErr := r.indexBuild(); err == nil && !bytes.Equal(now, build) {
+	if now, readErr := x.indexBuild(); err == nil && !bytes.Equal(now, build) {
 		err = cmp.Or(readErr, errIndexDiscarded)
 	}
 	return err
 }
 
 // checkDue is like loadDue, but takes the lock and applies the deletion itself.
-func (r *Replica) checkDue(prefix []byte, k *dueKey) (current bool, err error) {
-	defer r.lock(k.key).Unlock()
+func (x *DeadlineIndex) checkDue(prefix []byte, k *dueKey) (current bool, err error) {
+	defer x.locks.lock(k.key).Unlock()
 	c := newBatch()
-	current, err = r.loadDue(c, prefix, k)
-	return current, cmp.Or(err, r.apply(c, core.SyncLater))
+	current, err = x.loadDue(c, prefix, k)
+	return current, cmp.Or(err, c.applyDerived(x.store))
 }
 
 var (
@@ -206,14 +217,14 @@ var (
 )
 
 // indexBuild returns the number of the build that has completed the index, or nil.
-func (r *Replica) indexBuild() ([]byte, error) {
-	if lost := r.lost(); len(lost.Records)+len(lost.Registers) > 0 {
+func (x *DeadlineIndex) indexBuild() ([]byte, error) {
+	if lost := x.store.lost(); len(lost.Records)+len(lost.Registers) > 0 {
 		return nil, damage.ErrLost
 	}
-	begun, err := r.opts.Store.Get(indexBegunKey)
+	begun, err := x.store.Get(indexBegunKey)
 	var built []byte
 	if err == nil {
-		built, err = r.opts.Store.Get(indexBuiltKey)
+		built, err = x.store.Get(indexBuiltKey)
 	}
 	if errors.Is(err, core.ErrNotFound) || (err == nil && !bytes.Equal(begun, built)) {
 		return nil, nil
@@ -221,10 +232,10 @@ func (r *Replica) indexBuild() ([]byte, error) {
 	return built, err
 }
 
-// BuildIndex completes the index of deadlines for the records and the registers, unless it is
-// complete. It calls pace as MarkDead does. It fails while a range is damaged.
-func (r *Replica) BuildIndex(pace func(bytes int) error) error {
-	if _, err := r.buildIndex(pace); !errors.Is(err, errIndexDiscarded) { // otherwise another call is building it
+// Build completes the index of deadlines for the records and the registers, unless it is
+// complete. It calls pace as Reaper.MarkDead does. It fails while a range is damaged.
+func (x *DeadlineIndex) Build(pace func(bytes int) error) error {
+	if _, err := x.buildIndex(pace); !errors.Is(err, errIndexDiscarded) { // otherwise another call is building it
 		return err
 	}
 	return nil
@@ -234,23 +245,23 @@ func (r *Replica) BuildIndex(pace func(bytes int) error) error {
 // store from reclaiming data that is overwritten meanwhile.
 const indexScans = 64
 
-func (r *Replica) buildIndex(pace func(bytes int) error) (build []byte, err error) {
-	if build, err = r.indexBuild(); build != nil || err != nil {
+func (x *DeadlineIndex) buildIndex(pace func(bytes int) error) (build []byte, err error) {
+	if build, err = x.indexBuild(); build != nil || err != nil {
 		return build, err
 	}
-	if r.indexing.Swap(true) {
+	if x.building.Swap(true) {
 		return nil, errIndexDiscarded
 	}
-	defer r.indexing.Store(false)
-	build = binary.BigEndian.AppendUint64(nil, r.opts.ActorEpochs.next())
-	err = r.opts.Store.Apply([]core.Op{{Key: indexBegunKey, Value: build}}, core.SyncLater)
+	defer x.building.Store(false)
+	build = binary.BigEndian.AppendUint64(nil, x.epochs.next())
+	err = x.store.Apply([]core.Op{{Key: indexBegunKey, Value: build}}, core.SyncLater)
 	for _, part := range splitRange(0, math.MaxUint64, indexScans) {
 		if err == nil {
-			err = r.indexRange(part.First, part.Last, pace)
+			err = x.indexRange(part.First, part.Last, pace)
 		}
 	}
 	if err == nil {
-		err = r.opts.Store.Apply([]core.Op{{Key: indexBuiltKey, Value: build}}, core.SyncLater)
+		err = x.store.Apply([]core.Op{{Key: indexBuiltKey, Value: build}}, core.SyncLater)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("build the index of deadlines: %w", err)
@@ -261,15 +272,15 @@ func (r *Replica) buildIndex(pace func(bytes int) error) (build []byte, err erro
 // indexRange stores the entries for a token range. It takes no locks, because a concurrent write
 // stores its own entry, and at worst makes one of these stale. A register that moves between the
 // two scans may be missed, so update stores its entry again.
-func (r *Replica) indexRange(first, last uint64, pace func(bytes int) error) error {
+func (x *DeadlineIndex) indexRange(first, last uint64, pace func(bytes int) error) error {
 	add := func(prefix, key []byte, d deadline, bytes int) error {
 		c := newBatch()
 		c.moveDeadline(prefix, key, deadline{}, d)
-		return cmp.Or(r.apply(c, core.SyncLater), pace(bytes))
+		return cmp.Or(c.applyDerived(x.store), pace(bytes))
 	}
-	if err := r.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
+	if err := x.versions.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
 		if h.Register != nil {
-			s, err := r.decodeInline(key, &h)
+			s, err := x.store.decodeInline(key, &h)
 			if err != nil {
 				return err
 			}
@@ -278,11 +289,11 @@ func (r *Replica) indexRange(first, last uint64, pace func(bytes int) error) err
 				return err
 			}
 		}
-		return add(r.opts.Prefix, key, deadlineOfHead(&h), int(min(h.Bytes(len(key)), core.MaxInlineBytes)))
+		return add(x.store.prefix, key, deadlineOfHead(&h), int(min(h.Bytes(len(key)), core.MaxInlineBytes)))
 	}); err != nil {
 		return err
 	}
-	return r.scanSeparate(first, last, func(_ uint64, key, encoded []byte, s *register.State) error {
+	return x.store.scanSeparate(first, last, func(_ uint64, key, encoded []byte, s *register.State) error {
 		return add(core.RegisterPrefix(), key, deadlineOfRegister(s), len(encoded))
 	})
 }

@@ -22,7 +22,7 @@ var firstDeadline, endDeadline = []byte{byte(core.SpaceDeadline)}, []byte{byte(c
 func checkIndex(t *testing.T, r *Replica) (stale map[string]bool) {
 	t.Helper()
 	index := map[string]bool{}
-	require.NoError(t, r.opts.Store.Scan([]byte{byte(core.SpaceDeadline), 1}, endDeadline, func(key, _ []byte) error {
+	require.NoError(t, r.store.Scan([]byte{byte(core.SpaceDeadline), 1}, endDeadline, func(key, _ []byte) error {
 		index[string(key)] = true
 		return nil
 	}))
@@ -53,7 +53,7 @@ func (f *digestFuzzer) mergePage() error {
 		key := f.key([]string{"k", "r"}[f.rng.IntN(2)])
 		page = append(page, core.PageEntry{Key: key, Record: f.foreign(key)})
 	}
-	_, err := f.r.MergePage(page)
+	_, err := f.r.Copier.MergePage(page)
 	return err
 }
 
@@ -61,11 +61,11 @@ func (f *digestFuzzer) adopt() error {
 	f.clock += 10
 	key, at := f.key("r"), ballot(1, f.clock)
 	state := register.State{Promised: at, Accepted: at, Value: firstValue(f.foreign(key))}
-	return f.r.AdoptPage([]core.PageEntry{{Key: key, Register: register.AppendState(nil, &state)}})
+	return f.r.Copier.AdoptPage([]core.PageEntry{{Key: key, Register: register.AppendState(nil, &state)}})
 }
 
 func (f *digestFuzzer) dropExpired() error {
-	err := f.r.DropExpired(Drop{Now: f.rng.Int64N(maxFuzzedExpiry), Pace: noPace})
+	err := f.r.Reclaimer.DropExpired(Drop{Now: f.rng.Int64N(maxFuzzedExpiry), Pace: noPace})
 	return err
 }
 
@@ -74,7 +74,7 @@ func TestIndexHasEveryDeadline(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			f := &digestFuzzer{t: t, rng: rand.New(rand.NewPCG(seed, 2)), store: &hookedStore{Mem: storetest.NewMem()}}
 			f.r = startWithDigests(t, f.store, 200)
-			require.NoError(t, f.r.BuildIndex(noPace))
+			require.NoError(t, f.r.Deadlines.Build(noPace))
 			operations := []func() error{
 				f.write, f.write, f.propose, f.propose, f.propose, f.learnMany, f.mergePage, f.adopt, f.dropExpired, f.crash,
 				func() error { return f.r.DeleteRange(f.tokens()) },
@@ -87,7 +87,7 @@ func TestIndexHasEveryDeadline(t *testing.T) {
 				require.NoError(t, operations[f.rng.IntN(len(operations))]())
 				checkIndex(t, f.r)
 			}
-			_, err := f.r.MarkDead(math.MaxInt64, noPace, func([]byte) {})
+			_, err := f.r.Reaper.MarkDead(math.MaxInt64, noPace, func([]byte) {})
 			require.NoError(t, err)
 			require.Empty(t, checkIndex(t, f.r), "reading the index must delete its stale entries")
 		})
@@ -126,15 +126,15 @@ func TestMarkingReadsNoLiveData(t *testing.T) {
 	const dead = 2*duePageKeys + 1
 	s := &readCounter{Store: storetest.NewMem()}
 	r := start(t, s, 1)
-	require.NoError(t, r.BuildIndex(noPace))
+	require.NoError(t, r.Deadlines.Build(noPace))
 	putDead(t, r, dead)
 	mustStep(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	bytesToMark := func() int {
 		s.bytes = 0
-		found, err := r.MarkDead(100, noPace, func([]byte) {})
+		found, err := r.Reaper.MarkDead(100, noPace, func([]byte) {})
 		require.NoError(t, err)
 		require.Equal(t, dead+1, found.Count)
-		require.NoError(t, r.MarkRegisters(ring.Floor{Epoch: 2, Time: 100 << 16}, noPace))
+		require.NoError(t, r.Reaper.MarkRegisters(ring.Floor{Epoch: 2, Time: 100 << 16}, noPace))
 		return s.bytes
 	}
 	want := bytesToMark()
@@ -165,7 +165,7 @@ func TestDiscardedIndexIsRebuilt(t *testing.T) {
 		}
 	}
 	markDead := func(pace func(int) error) error {
-		found, err := r.MarkDead(100, pace, func([]byte) {})
+		found, err := r.Reaper.MarkDead(100, pace, func([]byte) {})
 		require.True(t, err != nil || found.Count == dead+1, "found %d", found.Count)
 		return err
 	}
@@ -173,17 +173,17 @@ func TestDiscardedIndexIsRebuilt(t *testing.T) {
 	require.NoError(t, markDead(noPace))
 	require.ErrorIs(t, markDead(halfway(discard)), errIndexDiscarded, "during a read of the index")
 	require.ErrorIs(t, markDead(halfway(discard)), errIndexDiscarded, "during a build")
-	require.NoError(t, r.BuildIndex(halfway(discard)))
+	require.NoError(t, r.Deadlines.Build(halfway(discard)))
 	require.NoError(t, markDead(noPace), "the last build does not count")
 	require.ErrorIs(t, markDead(halfway(func() {
 		discard()
-		require.NoError(t, r.BuildIndex(noPace))
+		require.NoError(t, r.Deadlines.Build(noPace))
 	})), errIndexDiscarded, "a later build does not help a read that has begun")
 
 	discard()
-	require.NoError(t, r.BuildIndex(halfway(func() {
+	require.NoError(t, r.Deadlines.Build(halfway(func() {
 		require.ErrorIs(t, markDead(noPace), errIndexDiscarded)
-		require.ErrorIs(t, r.MarkRegisters(ring.Floor{}, noPace), errIndexDiscarded)
+		require.ErrorIs(t, r.Reaper.MarkRegisters(ring.Floor{}, noPace), errIndexDiscarded)
 	})))
 	require.Empty(t, checkIndex(t, r))
 	require.NoError(t, markDead(noPace))

@@ -24,23 +24,23 @@ func (f *rangeDeletion) has(key []byte) bool {
 // last, inclusive. It blocks writes to keys in the range, but not to other keys. A crash can leave
 // some of them, so the caller must then repeat the call.
 func (r *Replica) DeleteRange(first, last uint64) error {
-	r.deleteMu.Lock()
-	defer r.deleteMu.Unlock()
+	r.locks.rangeMu.Lock()
+	defer r.locks.rangeMu.Unlock()
 	f := &rangeDeletion{first, last, make(chan struct{})}
-	r.deleting.Store(f)
+	r.locks.deleting.Store(f)
 	defer func() {
-		r.deleting.Store(nil)
+		r.locks.deleting.Store(nil)
 		close(f.done)
 	}()
 	// A write that overlapped the deletion could keep a record's head and lose its separately
 	// stored values.
-	r.AwaitWrites()
-	if err := errors.Join(r.deleteDigests(first, last), r.deleteVersions(first, last)); err != nil {
+	r.locks.awaitWrites()
+	if err := errors.Join(r.Digests.deleteRange(first, last), r.Versions.deleteRange(first, last)); err != nil {
 		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
 	}
-	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
+	for _, prefix := range [][]byte{core.RegisterPrefix(), r.store.prefix} {
 		lower, upper := core.TokenBounds(prefix, first, last)
-		if err := r.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil {
+		if err := r.store.DeleteRange(lower, upper, core.SyncLater); err != nil {
 			return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
 		}
 	}
@@ -49,9 +49,4 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 
 // AwaitWrites waits for the writes in flight. Call it before the replica regains access to entries
 // that have changed without its knowledge.
-func (r *Replica) AwaitWrites() {
-	if b := r.backfilling.Load(); b != nil {
-		<-b.done
-	}
-	r.awaitStripes()
-}
+func (r *Replica) AwaitWrites() { r.locks.awaitWrites() }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
 // Overview of stored digests
@@ -19,11 +20,11 @@ import (
 //
 //  1. The tree starts as a root without children, which is always unknown. Writes then skip the
 //     tree.
-//  2. UpdateDigests computes each unknown leaf from a scan, and stores it in core.SpaceDigest. It
+//  2. Update computes each unknown leaf from a scan, and stores it in core.SpaceDigest. It
 //     replaces a leaf that exceeds the size limit by 64 unknown children.
 //  3. A write adds the difference between the new and the old record to its leaf, and stores the
 //     leaf in the same atomic batch as the record.
-//  4. LoadDigests rebuilds the tree from the stored leaves. All other leaves are unknown.
+//  4. Load rebuilds the tree from the stored leaves. All other leaves are unknown.
 //
 // A wrong digest hides a difference from repair, so these invariants must hold:
 //
@@ -32,7 +33,7 @@ import (
 //   - No leaf that overlaps a lost range is known or stored. A quarantine drops those leaves, and
 //     the scan of a lost range fails. A Rewriter can therefore ignore the tree.
 //
-// The lock order is Replica.deleteMu, then the stripes, then the leaves in token order. No leaf is
+// The lock order is keyLocks.rangeMu, then the stripes, then the leaves in token order. No leaf is
 // locked during an fsync.
 
 const (
@@ -76,8 +77,12 @@ func digestOfHead(key []byte, h *core.Head) rangeDigest {
 	return digestOf(key, h.Record, n)
 }
 
-// digestTree holds the digests of a replica. It stays without children unless LoadDigests has run.
-type digestTree struct {
+// DigestTree holds the digests of a replica. It stays without children unless Load has run.
+type DigestTree struct {
+	store    *recordStore
+	locks    *keyLocks
+	versions *VersionIndex
+
 	root      digestNode
 	leafBytes int64       // the size limit of a leaf
 	hasWork   atomic.Bool // a leaf may be unknown or oversized
@@ -125,11 +130,11 @@ func (n *digestNode) leafOf(token uint64) *digestNode {
 	return n
 }
 
-// active reports whether writes must update the tree.
-func (t *digestTree) active() bool { return t.root.children.Load() != nil }
+// Active reports whether the replica has begun to maintain digests. Writes must then update them.
+func (t *DigestTree) Active() bool { return t.root.children.Load() != nil }
 
 // lock locks and returns the leaf of token.
-func (t *digestTree) lock(token uint64) *digestNode {
+func (t *DigestTree) lock(token uint64) *digestNode {
 	for {
 		n := t.root.leafOf(token)
 		n.mu.Lock()
@@ -142,7 +147,7 @@ func (t *digestTree) lock(token uint64) *digestNode {
 
 // each calls visit in token order for the leaves that overlap a range. The leaf is locked during
 // the call.
-func (t *digestTree) each(first, last uint64, visit func(n *digestNode)) {
+func (t *DigestTree) each(first, last uint64, visit func(n *digestNode)) {
 	for {
 		n := t.lock(first)
 		visit(n)
@@ -155,7 +160,7 @@ func (t *digestTree) each(first, last uint64, visit func(n *digestNode)) {
 }
 
 // oversized reports whether the leaf n must be split if its records have the digest d.
-func (t *digestTree) oversized(n *digestNode, d rangeDigest) bool {
+func (t *DigestTree) oversized(n *digestNode, d rangeDigest) bool {
 	limit := t.leafBytes
 	if n.shift == rootShift-gridBits { // a repair splits each of these ranges, so their digests would not help
 		limit >>= gridBits
@@ -164,7 +169,7 @@ func (t *digestTree) oversized(n *digestNode, d rangeDigest) bool {
 }
 
 // forget makes a locked leaf unknown. Its stored entry remains until the leaf's next batch.
-func (t *digestTree) forget(n *digestNode) {
+func (t *DigestTree) forget(n *digestNode) {
 	n.state = leafUnknown
 	t.hasWork.Store(true)
 }
@@ -190,7 +195,7 @@ func (n *digestNode) op() core.Op {
 }
 
 // noteApplied records the result of a batch that contained n.op().
-func (t *digestTree) noteApplied(n *digestNode, err error) {
+func (t *DigestTree) noteApplied(n *digestNode, err error) {
 	n.stored = err != nil || n.state == leafKnown
 	switch {
 	case err != nil: // the store has all or none of the batch, so only the sum is in doubt
@@ -208,30 +213,20 @@ type digestChange struct {
 
 // noteReplace adds the replacement of old by record to the changes of c. lengths has the length of
 // each value of record. A batch must replace a key at most once.
-func (r *Replica) noteReplace(c *batch, key, head []byte, old *core.Head, record core.Record, lengths []int) {
-	if !r.digests.active() {
+func (t *DigestTree) noteReplace(c *batch, key, head []byte, old *core.Head, record core.Record, lengths []int) {
+	if !t.Active() {
 		return
 	}
 	n := 0
 	for _, length := range lengths {
 		n += length
 	}
-	token := binary.BigEndian.Uint64(head[len(r.opts.Prefix):])
+	token := binary.BigEndian.Uint64(head[len(t.store.prefix):])
 	c.changes = append(c.changes, digestChange{token, digestOf(key, record, n).minus(digestOfHead(key, old))})
 }
 
-// applyWithDigests writes the batch together with the leaves that it changes.
-func (r *Replica) applyWithDigests(c *batch, when core.Sync) error {
-	if len(c.changes) == 0 {
-		return r.opts.Store.Apply(c.ops, when)
-	}
-	if err := r.digests.apply(r.opts.Store, c); err != nil {
-		return err
-	}
-	return r.syncStore(when)
-}
-
-func (t *digestTree) apply(s core.Store, c *batch) error {
+// apply writes c together with the leaves that it changes, with core.SyncLater.
+func (t *DigestTree) apply(c *batch) error {
 	slices.SortFunc(c.changes, func(a, b digestChange) int { return cmp.Compare(a.token, b.token) })
 	leaves := make([]*digestNode, 0, 8)
 	for _, change := range c.changes {
@@ -246,7 +241,7 @@ func (t *digestTree) apply(s core.Store, c *batch) error {
 			c.ops = append(c.ops, n.op())
 		}
 	}
-	err := s.Apply(c.ops, core.SyncLater)
+	err := t.store.Apply(c.ops, core.SyncLater)
 	for _, n := range leaves {
 		t.noteApplied(n, err)
 		n.mu.Unlock()
@@ -254,53 +249,62 @@ func (t *digestTree) apply(s core.Store, c *batch) error {
 	return err
 }
 
-// ForgetDigests stops the use of the digests whose first token lies between first and last,
-// inclusive, until UpdateDigests has computed them again. It does not access the store.
-func (r *Replica) ForgetDigests(first, last uint64) {
-	r.digests.each(first, last, func(n *digestNode) {
+// forgetRange stops the use of the digests whose first token lies between first and last,
+// inclusive, until Update has computed them again. It does not access the store.
+func (t *DigestTree) forgetRange(first, last uint64) {
+	t.each(first, last, func(n *digestNode) {
 		if n.first >= first {
-			r.digests.forget(n)
+			t.forget(n)
 		}
 	})
 }
 
-// ForgetLostDigests forgets the digests that cover a lost record. Call it before a quarantine ends.
-func (r *Replica) ForgetLostDigests() {
-	for _, s := range r.lost().Records {
-		r.digests.each(s.First, s.Last, r.digests.forget)
+// ForgetLost forgets the digests that cover a lost record. Call it before a quarantine ends.
+func (t *DigestTree) ForgetLost() {
+	for _, s := range t.store.lost().Records {
+		t.each(s.First, s.Last, t.forget)
 	}
 }
 
-// deleteDigests forgets the leaves that overlap a range, and deletes their entries. The caller must
-// hold deleteMu, which keeps them unknown.
-func (r *Replica) deleteDigests(first, last uint64) error {
-	t := &r.digests
-	if !t.active() {
+// deleteRange forgets the leaves that overlap a range, and deletes their entries. The caller must
+// hold rangeMu, which keeps them unknown.
+func (t *DigestTree) deleteRange(first, last uint64) error {
+	if !t.Active() {
 		return nil
 	}
 	t.each(first, last, t.forget)
 	lower, upper := core.TokenBounds(digestPrefix, t.root.leafOf(first).first, last)
-	return r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+	return t.store.DeleteRange(lower, upper, core.SyncLater)
 }
 
-// HasDigests reports whether the replica has begun to maintain digests.
-func (r *Replica) HasDigests() bool { return r.digests.active() }
+// drop is like deleteRange for a backfill, but returns the deletions. It includes entries that are
+// already deleted, because a dropped tail could bring those back.
+func (t *DigestTree) drop(first, last uint64) (ops []core.Op) {
+	if !t.Active() || mutants.Enabled(mutants.KeepDigestsInBackfill) {
+		return nil
+	}
+	t.each(first, last, func(n *digestNode) {
+		t.forget(n)
+		ops = append(ops, n.op())
+	})
+	return ops
+}
 
-// LoadDigests reads the stored digests. The replica with core.DataPrefix must call it before its
-// first write, and no other replica may call it. UpdateDigests will split a digest that covers more
+// Load reads the stored digests. The replica with core.DataPrefix must call it before its
+// first write, and no other replica may call it. Update will split a digest that covers more
 // than leafBytes.
-func (r *Replica) LoadDigests(leafBytes int64) error {
-	t, valid := &r.digests, true
+func (t *DigestTree) Load(leafBytes int64) error {
+	valid := true
 	t.leafBytes = leafBytes
 	t.hasWork.Store(true)
 	lower, upper := core.TokenBounds(digestPrefix, 0, math.MaxUint64)
-	err := r.opts.Store.Scan(lower, upper, func(key, value []byte) error {
-		valid = valid && t.load(key, value)
+	err := t.store.Scan(lower, upper, func(key, value []byte) error {
+		valid = valid && t.loadLeaf(key, value)
 		return nil
 	})
 	if err == nil && !valid { // digests can be computed again, so the node starts without them
 		t.root.children.Store(nil)
-		err = r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+		err = t.store.DeleteRange(lower, upper, core.SyncLater)
 	}
 	if err != nil {
 		return fmt.Errorf("load range digests: %w", err)
@@ -308,9 +312,9 @@ func (r *Replica) LoadDigests(leafBytes int64) error {
 	return nil
 }
 
-// load adds a stored leaf to the tree. It returns false if the entry is malformed or overlaps an
-// earlier one.
-func (t *digestTree) load(key, value []byte) bool {
+// loadLeaf adds a stored leaf to the tree. It returns false if the entry is malformed or overlaps
+// an earlier one.
+func (t *DigestTree) loadLeaf(key, value []byte) bool {
 	if len(key) != leafKeyBytes || len(value) != leafValueBytes {
 		return false
 	}

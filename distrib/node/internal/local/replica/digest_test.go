@@ -66,16 +66,16 @@ func noPace(int) error { return nil }
 func startWithDigests(t testing.TB, s core.Store, leafBytes int64) *Replica {
 	t.Helper()
 	r := start(t, s, 1)
-	require.NoError(t, r.LoadDigests(leafBytes))
+	require.NoError(t, r.Digests.Load(leafBytes))
 	return r
 }
 
 // requireEqualsScan compares the range hashes of r with those of a replica without digests.
 func requireEqualsScan(t *testing.T, r *Replica, s core.Store, q core.RangeHashesRequest) {
 	t.Helper()
-	want, err := New(Options{Store: s, Prefix: core.DataPrefix()}).RangeHashes(&q)
+	want, err := New(Options{Store: s, Prefix: core.DataPrefix()}).Digests.RangeHashes(&q)
 	require.NoError(t, err)
-	got, err := r.RangeHashes(&q)
+	got, err := r.Digests.RangeHashes(&q)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }
@@ -83,9 +83,9 @@ func requireEqualsScan(t *testing.T, r *Replica, s core.Store, q core.RangeHashe
 // requireComplete requires that an update leaves digests that equal a scan and replace it.
 func requireComplete(t *testing.T, r *Replica, s *hookedStore) {
 	t.Helper()
-	require.NoError(t, r.UpdateDigests(noPace))
+	require.NoError(t, r.Digests.Update(noPace))
 	before := s.scans.Load()
-	require.NoError(t, r.UpdateDigests(noPace))
+	require.NoError(t, r.Digests.Update(noPace))
 	for _, r := range []*Replica{r, startWithDigests(t, s.Crash(s.Unsynced()), 1)} {
 		requireEqualsScan(t, r, s.Mem, core.RangeHashesRequest{Last: math.MaxUint64, Count: 64})
 	}
@@ -173,10 +173,10 @@ func (f *digestFuzzer) learnMany() error {
 }
 
 func (f *digestFuzzer) reap() error {
-	if _, err := f.r.MarkDead(100, noPace, func([]byte) {}); err != nil {
+	if _, err := f.r.Reaper.MarkDead(100, noPace, func([]byte) {}); err != nil {
 		return err
 	}
-	return f.r.Reap(f.t.Context(), ring.Floor{Epoch: 1}, func([]byte) bool { return true }, func([]byte, core.Record) {})
+	return f.r.Reaper.Reap(f.t.Context(), ring.Floor{Epoch: 1}, func([]byte) bool { return true }, func([]byte, core.Record) {})
 }
 
 // update runs a part of UpdateDigests, with writes during one of its scans.
@@ -188,7 +188,7 @@ func (f *digestFuzzer) update() error {
 		}
 	}
 	left := f.rng.IntN(400)
-	return f.r.UpdateDigests(func(int) error {
+	return f.r.Digests.Update(func(int) error {
 		left--
 		if left < 0 {
 			return errInjected
@@ -219,7 +219,7 @@ func TestDigestsEqualScan(t *testing.T) {
 				f.mergePage, f.adopt, f.dropExpired,
 				func() error { return f.r.DeleteRange(f.tokens()) },
 				func() error {
-					f.r.ForgetDigests(f.tokens())
+					f.r.Digests.forgetRange(f.tokens())
 					return nil
 				},
 			}
@@ -233,7 +233,7 @@ func TestDigestsEqualScan(t *testing.T) {
 				requireEqualsScan(t, f.r, f.store.Mem, core.RangeHashesRequest{First: first, Last: last, Count: 1 + f.rng.IntN(100)})
 				requireEqualsScan(t, f.r, f.store.Mem, core.RangeHashesRequest{Last: math.MaxUint64, Count: 1})
 				restarted := New(Options{Store: f.store.Mem, Prefix: core.DataPrefix()})
-				require.NoError(t, restarted.LoadDigests(200))
+				require.NoError(t, restarted.Digests.Load(200))
 				requireEqualsScan(t, restarted, f.store.Mem, core.RangeHashesRequest{Last: math.MaxUint64, Count: 1})
 			}
 			f.store.fail = nil
@@ -261,8 +261,8 @@ func TestDigestsUnderConcurrentWrites(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	for writers.Load() > 0 {
 		first := rng.Uint64() >> 1
-		require.NoError(t, errors.Join(r.UpdateDigests(noPace), r.DeleteRange(first, first+1<<55)))
-		r.ForgetDigests(first, first+1<<62)
+		require.NoError(t, errors.Join(r.Digests.Update(noPace), r.DeleteRange(first, first+1<<55)))
+		r.Digests.forgetRange(first, first+1<<62)
 	}
 	require.NoError(t, g.Wait())
 	requireComplete(t, r, s)
@@ -274,7 +274,7 @@ func TestMalformedDigestsAreDropped(t *testing.T) {
 	for _, bad := range []core.Op{child, {Key: child.Key[:9], Value: child.Value}, (&digestNode{first: 1 << 63, shift: 3, state: leafKnown}).op()} {
 		s := storetest.NewMem()
 		require.NoError(t, s.Apply([]core.Op{parent, bad}, core.SyncNow))
-		require.False(t, startWithDigests(t, s, 1).HasDigests())
+		require.False(t, startWithDigests(t, s, 1).Digests.Active())
 		require.Zero(t, entries(t, s))
 	}
 }

@@ -40,54 +40,54 @@ func (k *keyState) covered() [4]uint64 {
 }
 
 // load returns the state of key. The caller must hold the key's lock.
-func (r *Replica) load(key []byte) (k keyState, err error) {
-	h, err := r.readHead(key)
+func (rs *recordStore) load(key []byte) (k keyState, err error) {
+	h, err := rs.readHead(key)
 	if err != nil {
 		return k, err
 	}
-	s, err := r.registerOf(key, &h)
+	s, err := rs.registerOf(key, &h)
 	return keyState{h, s}, err
 }
 
 // loadIndexed is like load, but reads the head as readIndex does. The record and an inline register
 // then have no values, and that register has no history.
-func (r *Replica) loadIndexed(key []byte) (k keyState, found bool, err error) {
-	if k.head, found, err = r.readIndex(key); !found {
+func (v *VersionIndex) loadIndexed(key []byte) (k keyState, found bool, err error) {
+	if k.head, found, err = v.readIndex(key); !found {
 		return k, false, err
 	}
 	withoutValues := k.head
 	withoutValues.External = nil
-	k.register, err = r.registerOf(key, &withoutValues)
+	k.register, err = v.store.registerOf(key, &withoutValues)
 	return k, true, err
 }
 
 // Register returns the state of the register of key, which is the zero state if there is none.
 func (r *Replica) Register(key []byte) (register.State, error) {
-	defer r.lock(key).Unlock()
-	k, err := r.load(key)
+	defer r.locks.lock(key).Unlock()
+	k, err := r.store.load(key)
 	return k.register, err
 }
 
 // SharesLargeValue reports whether an eventual write of key would have to copy a separately stored
 // value for the key's register.
 func (r *Replica) SharesLargeValue(key []byte) bool {
-	h, _ := r.readHead(key) // the write reports the error
+	h, _ := r.store.readHead(key) // the write reports the error
 	return h.Register != nil && len(h.External) > 0
 }
 
 // registerOf returns the register of the key whose current head is h.
-func (r *Replica) registerOf(key []byte, h *core.Head) (s register.State, err error) {
+func (rs *recordStore) registerOf(key []byte, h *core.Head) (s register.State, err error) {
 	if h.Register == nil {
-		s, _, err = r.readSeparate(key)
+		s, _, err = rs.readSeparate(key)
 		return s, err
 	}
-	if s, err = r.decodeInline(key, h); err != nil {
+	if s, err = rs.decodeInline(key, h); err != nil {
 		return s, err
 	}
 	s.Value.Record = h.Record
 	if len(h.External) > 0 {
 		s.Value.Record = append(core.Record{}, h.Record...)
-		err = r.loadValues(key, h, s.Value.Record)
+		err = rs.loadValues(key, h, s.Value.Record)
 	}
 	return s, err
 }
@@ -98,33 +98,33 @@ func registerKey(key []byte) []byte {
 
 // readSeparate reads the entry of key in core.SpaceRegister. If that is missing or empty, the
 // state is zero.
-func (r *Replica) readSeparate(key []byte) (s register.State, inline bool, err error) {
-	b, err := r.opts.Store.Get(registerKey(key))
+func (rs *recordStore) readSeparate(key []byte) (s register.State, inline bool, err error) {
+	b, err := rs.Store.Get(registerKey(key))
 	switch {
 	case errors.Is(err, core.ErrNotFound):
 		return s, false, nil
 	case err != nil || len(b) == 0:
 		return s, err == nil, err
 	}
-	s, err = r.decodeSeparate(key, b)
-	r.countLoaded(s.Value.Record)
+	s, err = rs.decodeSeparate(key, b)
+	rs.countLoaded(s.Value.Record)
 	return s, false, err
 }
 
-// scanSeparate is like Scan, but visits the registers that are separate, including those that
-// hold only a promise.
-func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
-	return r.scanSeparateIn(damage.Span{First: first, Last: last}, visit)
+// scanSeparate is like Replica.Scan, but visits the registers that are separate, including those
+// that hold only a promise.
+func (rs *recordStore) scanSeparate(first, last uint64, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
+	return rs.scanSeparateIn(damage.Span{First: first, Last: last}, visit)
 }
 
-func (r *Replica) scanSeparateIn(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
+func (rs *recordStore) scanSeparateIn(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
 	prefix := core.RegisterPrefix()
 	lower, upper := span.Bounds(prefix)
-	return r.scanEntries(r.opts.Store.Scan, prefix, lower, upper, func(token uint64, key, encoded []byte) error {
+	return rs.scanEntries(rs.Store.Scan, prefix, lower, upper, func(token uint64, key, encoded []byte) error {
 		if len(encoded) == 0 {
 			return nil
 		}
-		s, err := r.decodeSeparate(key, encoded)
+		s, err := rs.decodeSeparate(key, encoded)
 		if err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (r *Replica) scanSeparateIn(span damage.Span, visit func(token uint64, key,
 
 // canInline reports whether the register of k has accepted exactly the record of k. Equal dots are
 // not enough, because the dot of a value that was never decided may be issued again.
-func (r *Replica) canInline(key []byte, k *keyState) (bool, error) {
+func (rs *recordStore) canInline(key []byte, k *keyState) (bool, error) {
 	accepted := k.register.Value.Record
 	if !k.register.HasValue() || !vclock.SameVersions(accepted, k.head.Record) {
 		return false, nil
@@ -147,7 +147,7 @@ func (r *Replica) canInline(key []byte, k *keyState) (bool, error) {
 		}
 		var err error
 		if v.Data == nil && len(a.Value.Data) > core.MaxInlineBytes {
-			v.Data, err = r.readValue(key, s.Dot)
+			v.Data, err = rs.readValue(key, s.Dot)
 		}
 		if err != nil || !bytes.Equal(a.Value.Data, v.Data) {
 			return false, err

@@ -32,7 +32,7 @@ func TestRegisterAcrossWrites(t *testing.T) {
 	mem := storetest.NewMem()
 	s := &spyStore{Store: mem}
 	r := start(t, mem, 1)
-	r.opts.Store = s
+	r.store.Store = s
 	key := []byte("k")
 	query := func() *register.Reply {
 		t.Helper()
@@ -98,9 +98,9 @@ func TestDecidedValueIsStoredOnce(t *testing.T) {
 		value := append([]byte("unique"), make([]byte, size)...)
 		source := start(t, storetest.NewMem(), 1)
 		decide(t, source, "k", ballot(1, 2), value)
-		require.Equal(t, 1, copiesOf(t, source.opts.Store, value))
+		require.Equal(t, 1, copiesOf(t, source.store.Store, value))
 		mustStep(t, source, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 50)})
-		require.Equal(t, 1, copiesOf(t, source.opts.Store, value), "after a promise")
+		require.Equal(t, 1, copiesOf(t, source.store.Store, value), "after a promise")
 
 		list := func(content core.Content) []core.PageEntry {
 			page, err := source.Keys(&core.KeysRequest{Last: math.MaxUint64, Content: content, Limit: 9})
@@ -113,11 +113,11 @@ func TestDecidedValueIsStoredOnce(t *testing.T) {
 		for _, registersFirst := range []bool{true, false} {
 			r := start(t, storetest.NewMem(), 2)
 			if registersFirst {
-				require.NoError(t, r.AdoptPage(list(core.ListRegisters)))
+				require.NoError(t, r.Copier.AdoptPage(list(core.ListRegisters)))
 			}
-			_, err := r.MergePage(list(core.ListRecords))
-			require.NoError(t, errors.Join(err, r.AdoptPage(list(core.ListRegisters))))
-			require.Equal(t, 1, copiesOf(t, r.opts.Store, value))
+			_, err := r.Copier.MergePage(list(core.ListRecords))
+			require.NoError(t, errors.Join(err, r.Copier.AdoptPage(list(core.ListRegisters))))
+			require.Equal(t, 1, copiesOf(t, r.store.Store, value))
 			got, err := r.Register(key)
 			require.NoError(t, err)
 			require.Equal(t, register.AppendState(nil, &want), register.AppendState(nil, &got))
@@ -151,8 +151,8 @@ func TestAdoptRestoresListing(t *testing.T) {
 	q := &core.KeysRequest{Last: math.MaxUint64, Content: core.ListRegisters, Limit: 9}
 	want, err := r.Keys(q)
 	require.NoError(t, err)
-	require.NoError(t, r.opts.Store.Apply([]core.Op{{Key: registerKey([]byte("k")), Delete: true}}, core.SyncLater))
-	require.NoError(t, r.AdoptPage(want.Entries))
+	require.NoError(t, r.store.Apply([]core.Op{{Key: registerKey([]byte("k")), Delete: true}}, core.SyncLater))
+	require.NoError(t, r.Copier.AdoptPage(want.Entries))
 	got, err := r.Keys(q)
 	require.NoError(t, err)
 	require.Len(t, got.Entries, 1)

@@ -58,8 +58,8 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 	var err error
 	switch q.Content {
 	case core.ListMarked:
-		err = r.scanPage(firstDead, b, func(key, m []byte) error {
-			k, synced, err := r.describeMarked(key, m)
+		err = r.store.scanPage(firstDead, b, func(key, m []byte) error {
+			k, synced, err := r.Reaper.describeMarked(key, m)
 			if err != nil {
 				return err
 			}
@@ -67,21 +67,21 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 			return b.add(key, k)
 		})
 	case core.ListBallots:
-		err = r.scanPage(core.RegisterPrefix(), b, func(key, _ []byte) error { return r.listBallots(b, key) })
+		err = r.store.scanPage(core.RegisterPrefix(), b, func(key, _ []byte) error { return r.listBallots(b, key) })
 	case core.ListRegisters:
 		if q.Source == core.FromSalvage {
 			return r.salvageRegisters(q)
 		}
-		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
+		err = r.store.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
 	case core.ListUnlearned:
 		err = r.listUnlearned(b)
 	case core.ListRecords, core.ListCopy:
 		if len(q.Keys) > 0 {
 			return r.lookUpRecords(b)
 		}
-		err = r.listRecords(b, r.opts.Prefix)
+		err = r.listRecords(b, r.store.prefix)
 	default:
-		err = r.withVersions(q.First, q.Last, func(prefix []byte) error { return r.listRecords(b, prefix) })
+		err = r.Versions.withVersions(q.First, q.Last, func(prefix []byte) error { return r.listRecords(b, prefix) })
 	}
 	if err == nil && !durable {
 		err = r.Sync()
@@ -94,13 +94,13 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 
 // scanPage calls visit for the heads, registers or markers under prefix until the page has ended.
 // A second scan for the same page stops where the first has ended.
-func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value []byte) error) error {
+func (rs *recordStore) scanPage(prefix []byte, b *pageBuilder, visit func(key, value []byte) error) error {
 	lower, upper := b.q.Bounds(prefix, b.page.End)
-	scan := r.opts.Store.Scan
+	scan := rs.Store.Scan
 	if b.q.IsReverse() {
-		scan = r.opts.Store.ScanReverse
+		scan = rs.Store.ScanReverse
 	}
-	err := r.scanEntries(scan, prefix, lower, upper, func(_ uint64, key, value []byte) error { return visit(key, value) })
+	err := rs.scanEntries(scan, prefix, lower, upper, func(_ uint64, key, value []byte) error { return visit(key, value) })
 	if errors.Is(err, errPageEnd) {
 		return nil
 	}
@@ -109,18 +109,18 @@ func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value 
 
 // listRecords fills a page from the heads under prefix.
 func (r *Replica) listRecords(b *pageBuilder, prefix []byte) error {
-	return r.scanPage(prefix, b, func(key, head []byte) error { return r.listRecord(b, prefix, key, head) })
+	return r.store.scanPage(prefix, b, func(key, head []byte) error { return r.listRecord(b, prefix, key, head) })
 }
 
 // lookUpRecords fills a page from the heads of the requested keys.
 func (r *Replica) lookUpRecords(b *pageBuilder) (core.Page, error) {
 	for _, key := range b.q.Keys {
-		head, err := r.opts.Store.Get(r.headKey(key))
+		head, err := r.store.Get(r.store.headKey(key))
 		if errors.Is(err, core.ErrNotFound) {
 			continue
 		}
 		if err == nil {
-			err = r.listRecord(b, r.opts.Prefix, key, head)
+			err = r.listRecord(b, r.store.prefix, key, head)
 		}
 		if errors.Is(err, errPageEnd) {
 			break
@@ -135,13 +135,13 @@ func (r *Replica) lookUpRecords(b *pageBuilder) (core.Page, error) {
 // listRecord adds the record with the given encoded head to a page, if the request selects it.
 func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error {
 	q := b.q
-	if !q.Filter.Match(key) || r.isOrphan(key) {
+	if !q.Filter.Match(key) || r.store.isOrphan(key) {
 		return b.skip(key, int64(len(encoded)))
 	}
 	if q.Content == core.ListRecords || q.Content == core.ListCopy {
 		encoded = bytes.Clone(encoded) // the entry aliases it
 	}
-	h, err := r.decodeHead(prefix, key, encoded)
+	h, err := r.store.decodeHead(prefix, key, encoded)
 	omitValues := q.Content == core.ListVersions
 	needsStatus := h.HasRegister && q.Acceptor != core.AcceptorIgnored
 	switch size := int(h.Bytes(len(key))); {
@@ -176,7 +176,7 @@ func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) 
 		}
 	}
 	if h.Register != nil { // do not spread damage that the recipient could not heal
-		if _, err := r.decodeInline(key, &h); err != nil {
+		if _, err := r.store.decodeInline(key, &h); err != nil {
 			return err
 		}
 	}
@@ -186,7 +186,7 @@ func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) 
 // listRegister adds the register with the given entry in core.SpaceRegister to a page.
 func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
 	if len(encoded) > 0 {
-		if _, err := r.decodeSeparate(key, encoded); err != nil { // as in listCopy
+		if _, err := r.store.decodeSeparate(key, encoded); err != nil { // as in listCopy
 			return err
 		}
 		return b.add(key, core.PageEntry{Register: bytes.Clone(encoded)})

@@ -98,12 +98,12 @@ func TestMergePage(t *testing.T) {
 		page = append(page, core.PageEntry{Key: []byte(key), Record: core.Record{w.Sibling}})
 	}
 	for _, want := range []int{3, 0} {
-		changed, err := b.MergePage(page)
+		changed, err := b.Copier.MergePage(page)
 		require.NoError(t, err)
 		require.Equal(t, want, changed)
 	}
 	require.Equal(t, a.SizeDelta(), b.SizeDelta())
-	require.NoError(t, b.RemovePage(page))
+	require.NoError(t, b.Copier.RemovePage(page))
 	require.Equal(t, []string{"0", "1"}, texts(t, b, "k"), "no entry has exactly these versions")
 	require.Empty(t, texts(t, b, "other"))
 }

@@ -17,15 +17,15 @@ type Partition struct {
 // LargePartitions returns the partitions that have at least minKeys keys or minBytes bytes. It
 // finds them among the digests that cannot be split further, so both limits must be far above the
 // size of a digest. It misses a partition whose digest is unknown or whose range is damaged.
-func (r *Replica) LargePartitions(minKeys, minBytes int64) (list []Partition) {
-	r.digests.root.eachDeepest(func(n *digestNode) {
+func (t *DigestTree) LargePartitions(minKeys, minBytes int64) (list []Partition) {
+	t.root.eachDeepest(func(n *digestNode) {
 		n.mu.Lock()
 		sum, known := n.sum, n.state == leafKnown
 		n.mu.Unlock()
 		if !known || (sum.keys < minKeys && sum.bytes < minBytes) {
 			return
 		}
-		if key := r.mainPartition(n); key != nil {
+		if key := t.mainPartition(n); key != nil {
 			list = append(list, Partition{key, sum.keys, sum.bytes})
 		}
 	})
@@ -44,10 +44,10 @@ func (n *digestNode) eachDeepest(visit func(*digestNode)) {
 }
 
 // mainPartition returns the first partition in n that has more than a few keys, or nil.
-func (r *Replica) mainPartition(n *digestNode) (partition []byte) {
+func (t *DigestTree) mainPartition(n *digestNode) (partition []byte) {
 	const fewKeys = 64
 	keys := 0
-	err := r.scanVersions(n.first, n.last(), func(_ uint64, key []byte, _ core.Head) error {
+	err := t.versions.scanVersions(n.first, n.last(), func(_ uint64, key []byte, _ core.Head) error {
 		if !bytes.Equal(ring.PartitionOf(key), partition) {
 			partition, keys = bytes.Clone(ring.PartitionOf(key)), 0
 		}
@@ -57,7 +57,7 @@ func (r *Replica) mainPartition(n *digestNode) (partition []byte) {
 		}
 		return nil
 	})
-	if !errors.Is(err, errPageEnd) || r.isOrphan(partition) {
+	if !errors.Is(err, errPageEnd) || t.store.isOrphan(partition) {
 		return nil
 	}
 	return partition

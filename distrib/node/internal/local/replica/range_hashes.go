@@ -11,7 +11,7 @@ import (
 // RangeHashes splits a token range into subranges and returns the key count, size and hash of the
 // records in each. Repair compares these between replicas. It uses each known digest that lies
 // within one subrange, and scans the remaining tokens.
-func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
+func (t *DigestTree) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if q.Count < 1 || q.Count > core.MaxRangeHashes || q.First > q.Last {
 		return nil, fmt.Errorf("range hashes: invalid request for %d subranges of tokens %d to %d: want 1 to %d subranges of an ascending range",
 			q.Count, q.First, q.Last, core.MaxRangeHashes)
@@ -23,7 +23,7 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 		p.Keys, p.Bytes, p.Hash = p.Keys+int(d.keys), p.Bytes+d.bytes, p.Hash+d.hash
 	}
 	var gaps [][2]uint64 // the first and last tokens of the ranges to scan
-	r.digests.each(q.First, q.Last, func(n *digestNode) {
+	t.each(q.First, q.Last, func(n *digestNode) {
 		first, last := max(n.first, q.First), min(n.last(), q.Last)
 		switch k := len(gaps); {
 		case n.state == leafKnown && n.first >= q.First && n.last() <= partOf(first).Last:
@@ -35,7 +35,7 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 		}
 	})
 	for _, gap := range gaps {
-		if err := r.scanVersions(gap[0], gap[1], func(token uint64, key []byte, h core.Head) error {
+		if err := t.versions.scanVersions(gap[0], gap[1], func(token uint64, key []byte, h core.Head) error {
 			add(token, digestOfHead(key, &h))
 			return nil
 		}); err != nil {

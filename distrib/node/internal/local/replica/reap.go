@@ -15,8 +15,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
-// A reaping round calls the methods of this file in the following order. Package topology makes
-// sure that all owners of a key finish one step before any of them starts the next.
+// Reaper removes the dead keys of a Replica. It owns the markers in core.SpaceDead.
+//
+// A reaping round calls its methods in the following order. Package topology makes sure that all
+// owners of a key finish one step before any of them starts the next.
 //
 //  1. MarkDead marks the dead records, and measures them and the dead registers. The round then
 //     publishes a floor that covers the measurements of all nodes.
@@ -24,6 +26,12 @@ import (
 //  3. ShareMark copies the markers of the other owners, and their registers if those are later.
 //  4. CompareMark vetoes each key on whose register the owners disagree.
 //  5. Reap removes the marked keys that have no veto.
+type Reaper struct {
+	store     *recordStore
+	locks     *keyLocks
+	deadlines *DeadlineIndex
+	writer    *writer
+}
 
 // firstDead and endDead bound the store keys of markers. A marker's key is the record's head key
 // with the prefix firstDead. Markers are valid only during one round.
@@ -42,13 +50,13 @@ func (m marker) covers(r core.Record) bool { return bytes.Equal(m[1:], appendDot
 
 func markerKey(key []byte) []byte { return core.HeadKey(firstDead, ring.TokenOf(key).Hi, key) }
 
-func (r *Replica) putMarker(key []byte, m marker) error {
-	return r.opts.Store.Apply([]core.Op{{Key: markerKey(key), Value: m}}, core.SyncLater)
+func (r *Reaper) putMarker(key []byte, m marker) error {
+	return r.store.Apply([]core.Op{{Key: markerKey(key), Value: m}}, core.SyncLater)
 }
 
 // ensureMarker returns the marker of key. If there is none, it stores one that covers no record.
-func (r *Replica) ensureMarker(key []byte) (marker, error) {
-	m, err := r.opts.Store.Get(markerKey(key))
+func (r *Reaper) ensureMarker(key []byte) (marker, error) {
+	m, err := r.store.Get(markerKey(key))
 	if errors.Is(err, core.ErrNotFound) {
 		m = newMarker(nil)
 		err = r.putMarker(key, m)
@@ -59,10 +67,10 @@ func (r *Replica) ensureMarker(key []byte) (marker, error) {
 	return r.decodeMarker(key, m)
 }
 
-// scanMarkers is like Scan, but visits the markers.
-func (r *Replica) scanMarkers(first, last uint64, visit func(token uint64, key []byte, m marker) error) error {
+// scanMarkers is like Replica.Scan, but visits the markers.
+func (r *Reaper) scanMarkers(first, last uint64, visit func(token uint64, key []byte, m marker) error) error {
 	lower, upper := core.TokenBounds(firstDead, first, last)
-	return r.scanEntries(r.opts.Store.Scan, firstDead, lower, upper, func(token uint64, key, encoded []byte) error {
+	return r.store.scanEntries(r.store.Scan, firstDead, lower, upper, func(token uint64, key, encoded []byte) error {
 		m, err := r.decodeMarker(key, encoded)
 		if err != nil {
 			return err
@@ -90,10 +98,10 @@ func (d *Dead) Add(other Dead) {
 //
 // An eventual delete leaves the key's register live. MarkDead calls updateRegister for each dead
 // record that the register lacks. That function may block, and must not retain the key.
-func (r *Replica) MarkDead(by int64, pace func(bytes int) error, updateRegister func(key []byte)) (found Dead, err error) {
-	err = r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
+func (r *Reaper) MarkDead(by int64, pace func(bytes int) error, updateRegister func(key []byte)) (found Dead, err error) {
+	err = r.store.DeleteRange(firstDead, endDead, core.SyncLater)
 	if err == nil {
-		err = r.scanDead(r.opts.Prefix, by, pace, func(k *dueKey) error {
+		err = r.deadlines.scanDead(r.store.prefix, by, pace, func(k *dueKey) error {
 			since, dead := register.DeadSince(k.head.Record)
 			if !dead || since.Millis() > by {
 				return nil
@@ -106,7 +114,7 @@ func (r *Replica) MarkDead(by int64, pace func(bytes int) error, updateRegister 
 		})
 	}
 	if err == nil {
-		err = r.scanDead(core.RegisterPrefix(), by, pace, func(k *dueKey) error {
+		err = r.deadlines.scanDead(core.RegisterPrefix(), by, pace, func(k *dueKey) error {
 			s := &k.register
 			if since, dead := s.Value.DeadSince(); dead && since.Millis() <= by {
 				found.Add(Dead{1, since, s.Value.Version})
@@ -128,8 +136,8 @@ func hasUncovered(record, other core.Record) bool {
 // MarkRegisters marks the registers that are reapable under f. It also marks those that hold only a
 // promise, however recent, so that ShareMark finds any value that another owner has accepted for
 // it. It calls pace as MarkDead does.
-func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error {
-	err := r.scanDead(core.RegisterPrefix(), f.Time.Millis(), pace, func(k *dueKey) (err error) {
+func (r *Reaper) MarkRegisters(f ring.Floor, pace func(bytes int) error) error {
+	err := r.deadlines.scanDead(core.RegisterPrefix(), f.Time.Millis(), pace, func(k *dueKey) (err error) {
 		if k.register.Reapable(f) || !k.register.HasValue() {
 			_, err = r.ensureMarker(k.key)
 		}
@@ -143,25 +151,25 @@ func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error 
 
 // describeMarked returns the entry of a marked key for core.ListMarked. If durable is
 // false, the caller must sync before it sends the entry.
-func (r *Replica) describeMarked(key, encoded []byte) (k core.PageEntry, durable bool, err error) {
+func (r *Reaper) describeMarked(key, encoded []byte) (k core.PageEntry, durable bool, err error) {
 	m, err := r.decodeMarker(key, encoded)
 	if err != nil {
 		return k, false, err
 	}
-	s := r.lock(key)
+	s := r.locks.lock(key)
 	defer s.Unlock()
-	own, err := r.load(key)
+	own, err := r.store.load(key)
 	if m.covers(own.head.Record) {
 		k.Dots = vclock.Dots(own.head.Record)
 	}
 	k.Register = register.AppendState(nil, &own.register)
-	return k, s.needsSync <= r.syncsDone.Load(), err
+	return k, r.locks.isDurable(s), err
 }
 
 // ShareMark marks a key that another owner has marked, given that owner's entry from a listing of
 // marked keys. All owners then remove the key in the same round. Otherwise repair would keep
 // copying it back to those that have removed it. ShareMark also adopts the owner's register.
-func (r *Replica) ShareMark(theirs core.PageEntry) error {
+func (r *Reaper) ShareMark(theirs core.PageEntry) error {
 	return r.withMarked(theirs, func(m marker, own *keyState, _ *register.State) marker {
 		if m.covers(own.head.Record) || !slices.Equal(vclock.Dots(own.head.Record), theirs.Dots) {
 			return nil
@@ -172,7 +180,7 @@ func (r *Replica) ShareMark(theirs core.PageEntry) error {
 
 // CompareMark vetoes the removal of a key unless another owner's register agrees with this node's
 // under f. theirs is as for ShareMark. CompareMark also adopts the owner's register.
-func (r *Replica) CompareMark(theirs core.PageEntry, f ring.Floor) error {
+func (r *Reaper) CompareMark(theirs core.PageEntry, f ring.Floor) error {
 	return r.withMarked(theirs, func(m marker, own *keyState, other *register.State) marker {
 		if own.register.Agrees(other, f) {
 			return nil
@@ -185,14 +193,14 @@ func (r *Replica) CompareMark(theirs core.PageEntry, f ring.Floor) error {
 // withMarked locks and marks the key of another owner's entry, and calls update with the marker,
 // the key's state and the other owner's register. It stores the marker that update returns, unless
 // that is nil. Then it adopts the other owner's register.
-func (r *Replica) withMarked(theirs core.PageEntry, update func(m marker, own *keyState, other *register.State) marker) error {
+func (r *Reaper) withMarked(theirs core.PageEntry, update func(m marker, own *keyState, other *register.State) marker) error {
 	key := theirs.Key
 	other, err := register.DecodeState(theirs.Register)
 	if err != nil {
 		return err
 	}
-	defer r.lock(key).Unlock()
-	own, err := r.load(key)
+	defer r.locks.lock(key).Unlock()
+	own, err := r.store.load(key)
 	if err != nil {
 		return err
 	}
@@ -207,10 +215,10 @@ func (r *Replica) withMarked(theirs core.PageEntry, update func(m marker, own *k
 		return err
 	}
 	c := newBatch()
-	if _, err := r.adopt(c, key, &other); err != nil {
+	if _, err := r.writer.adopt(c, key, &other); err != nil {
 		return err
 	}
-	return r.apply(c, core.SyncLater)
+	return r.writer.apply(c, core.SyncLater)
 }
 
 // Reap removes the marked keys that allow selects, that have no veto, and whose register is still
@@ -221,7 +229,7 @@ func (r *Replica) withMarked(theirs core.PageEntry, update func(m marker, own *k
 // Reap calls reaped for each key from which it has removed something. record is the removed record,
 // without the separately stored values, and is empty if Reap has removed only a register. key is
 // valid only until reaped returns.
-func (r *Replica) Reap(ctx context.Context, f ring.Floor, allow func(key []byte) bool, reaped func(key []byte, record core.Record)) error {
+func (r *Reaper) Reap(ctx context.Context, f ring.Floor, allow func(key []byte) bool, reaped func(key []byte, record core.Record)) error {
 	err := r.scanMarkers(0, math.MaxUint64, func(_ uint64, key []byte, m marker) error {
 		if !allow(key) {
 			return ctx.Err()
@@ -238,13 +246,13 @@ func (r *Replica) Reap(ctx context.Context, f ring.Floor, allow func(key []byte)
 	if err != nil {
 		return err
 	}
-	return r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
+	return r.store.DeleteRange(firstDead, endDead, core.SyncLater)
 }
 
 // reap removes one key as Reap describes.
-func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, removed bool, err error) {
-	defer r.lock(key).Unlock()
-	k, err := r.load(key)
+func (r *Reaper) reap(key []byte, m marker, f ring.Floor) (record core.Record, removed bool, err error) {
+	defer r.locks.lock(key).Unlock()
+	k, err := r.store.load(key)
 	if err != nil || m.vetoed() || !k.register.Reapable(f) {
 		return nil, false, err
 	}
@@ -259,5 +267,5 @@ func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, 
 	case k.register.Promised.Zero():
 		return nil, false, nil
 	}
-	return record, true, r.applyUpdate(key, k, next)
+	return record, true, r.writer.applyUpdate(key, k, next)
 }

@@ -39,12 +39,12 @@ func TestReap(t *testing.T) {
 	mustStep(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	all := entries(t, s)
 
-	found, err := r.MarkDead(100, noPace, func([]byte) {})
+	found, err := r.Reaper.MarkDead(100, noPace, func([]byte) {})
 	require.NoError(t, err)
 	require.Equal(t, 5, found.Count, "four records and a promise")
 	put("written again", deleted)
 	var reaped []string
-	require.NoError(t, r.Reap(t.Context(), ring.Floor{Epoch: 1}, anyKey, func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
+	require.NoError(t, r.Reaper.Reap(t.Context(), ring.Floor{Epoch: 1}, anyKey, func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
 	require.ElementsMatch(t, []string{"deleted", "expired"}, reaped)
 	require.Equal(t, all-deadEntries, entries(t, s))
 	require.Empty(t, checkIndex(t, r), "stale entries")
@@ -57,30 +57,30 @@ func reapRound(t *testing.T, owners []*Replica, by int64, between func()) ring.F
 	unpaced := func(int) error { return nil }
 	var dead Dead
 	for _, r := range owners {
-		found, err := r.MarkDead(by, unpaced, func([]byte) {})
+		found, err := r.Reaper.MarkDead(by, unpaced, func([]byte) {})
 		require.NoError(t, err)
 		dead.Add(found)
 	}
 	f := ring.Floor{Epoch: 2, Time: dead.Time, Version: dead.Version}
-	eachMarked := func(visit func(*Replica, core.PageEntry) error) {
+	eachMarked := func(visit func(*Reaper, core.PageEntry) error) {
 		for i, r := range owners {
 			for _, other := range slices.Concat(owners[:i], owners[i+1:]) {
 				list, err := other.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Content: core.ListMarked})
 				require.NoError(t, err)
 				for _, k := range list.Entries {
-					require.NoError(t, visit(r, k))
+					require.NoError(t, visit(r.Reaper, k))
 				}
 			}
 		}
 	}
 	for _, r := range owners {
-		require.NoError(t, r.MarkRegisters(f, unpaced))
+		require.NoError(t, r.Reaper.MarkRegisters(f, unpaced))
 	}
-	eachMarked((*Replica).ShareMark)
+	eachMarked((*Reaper).ShareMark)
 	between()
-	eachMarked(func(r *Replica, k core.PageEntry) error { return r.CompareMark(k, f) })
+	eachMarked(func(r *Reaper, k core.PageEntry) error { return r.CompareMark(k, f) })
 	for _, r := range owners {
-		require.NoError(t, r.Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
+		require.NoError(t, r.Reaper.Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	}
 	return f
 }
@@ -140,10 +140,10 @@ func TestReapRegisters(t *testing.T) {
 	require.NoError(t, err)
 	_, err = all[1].Merge([]byte("k"), core.Record{w.Sibling}, core.SyncLater)
 	require.NoError(t, err)
-	require.NoError(t, all[1].ShareMark(core.PageEntry{
+	require.NoError(t, all[1].Reaper.ShareMark(core.PageEntry{
 		Key: []byte("k"), Dots: []vclock.Dot{w.Sibling.Dot}, Register: register.AppendState(nil, &register.State{}),
 	}))
-	require.NoError(t, all[1].Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
+	require.NoError(t, all[1].Reaper.Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	require.Equal(t, kept, entries(t, stores[1]))
 }
 
@@ -165,7 +165,7 @@ func TestMarkDeadUpdatesRegisters(t *testing.T) {
 	mustStep(t, r, "register knows", register.Request{Kind: register.Accept, Ballot: ballot(1, 5), Value: firstValue(record)})
 
 	var updated []string
-	_, err = r.MarkDead(100, noPace, func(key []byte) { updated = append(updated, string(key)) })
+	_, err = r.Reaper.MarkDead(100, noPace, func(key []byte) { updated = append(updated, string(key)) })
 	require.NoError(t, err)
 	require.Equal(t, []string{"deleted"}, updated)
 }

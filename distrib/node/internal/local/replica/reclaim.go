@@ -10,6 +10,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
+// Reclaimer frees the space of expired values and of dropped namespaces. Unlike a Reaper, it needs
+// no agreement with other nodes.
+type Reclaimer struct {
+	store     *recordStore
+	locks     *keyLocks
+	versions  *VersionIndex
+	deadlines *DeadlineIndex
+	writer    *writer
+}
+
 // Drop holds the arguments of DropExpired.
 type Drop struct {
 	// Now is in Unix milliseconds. It must not be ahead of the cluster's time, because a dropped
@@ -29,15 +39,15 @@ type Drop struct {
 //
 // In a register, a dropped value acts like a proposer with a fast clock: the next round replaces it
 // with a tombstone, and no linearizable read reports the key as absent before that is decided.
-func (r *Replica) DropExpired(d Drop) error {
-	for _, prefix := range r.prefixes() {
-		if err := r.scanDue(prefix, queueExpiring, d.Now, func(page []dueKey) error {
+func (r *Reclaimer) DropExpired(d Drop) error {
+	for _, prefix := range r.store.prefixes() {
+		if err := r.deadlines.scanDue(prefix, queueExpiring, d.Now, func(page []dueKey) error {
 			bytes, changed := 0, 0
-			err := r.forEachLockedGroup(len(page), func(i int) []byte { return page[i].key }, func(group []int) error {
+			err := r.locks.forEachGroup(len(page), func(i int) []byte { return page[i].key }, func(group []int) error {
 				c := newBatch()
 				for _, i := range group {
 					k := page[i] // a copy, so that the page does not keep the values
-					current, err := r.loadDue(c, prefix, &k)
+					current, err := r.deadlines.loadDue(c, prefix, &k)
 					if err != nil && !errors.Is(err, core.ErrDamaged) {
 						return err
 					}
@@ -48,12 +58,12 @@ func (r *Replica) DropExpired(d Drop) error {
 					next := k.keyState
 					next.head.Record = withoutExpired(k.head.Record, d.Now)
 					next.register.Value.Record = withoutExpired(k.register.Value.Record, d.Now)
-					if err := r.update(c, k.key, k.keyState, next); err != nil {
+					if err := r.writer.update(c, k.key, k.keyState, next); err != nil {
 						return err
 					}
 					changed++
 				}
-				return r.apply(c, core.SyncLater)
+				return r.writer.apply(c, core.SyncLater)
 			})
 			if changed > 0 && d.OnDrop != nil {
 				d.OnDrop(changed)
@@ -88,11 +98,11 @@ func withoutExpired(record core.Record, now int64) core.Record {
 // DeleteOrphans deletes the records and the registers in a token range whose namespace had been
 // dropped before the call. It returns the size of those records. It calls pace with the size of the
 // entries that it reads.
-func (r *Replica) DeleteOrphans(span ring.Span, pace func(bytes int) error) (freed int64, err error) {
+func (r *Reclaimer) DeleteOrphans(span ring.Span, pace func(bytes int) error) (freed int64, err error) {
 	// Wait for the writers that called isOrphan before the drop.
-	r.AwaitWrites()
-	err = r.withVersions(span.First, span.Last, func(prefix []byte) error { return r.deleteOrphansUnder(prefix, span, pace, &freed) })
-	if err == nil && len(r.prefixes()) > 1 {
+	r.locks.awaitWrites()
+	err = r.versions.withVersions(span.First, span.Last, func(prefix []byte) error { return r.deleteOrphansUnder(prefix, span, pace, &freed) })
+	if err == nil && len(r.store.prefixes()) > 1 {
 		err = r.deleteOrphansUnder(core.RegisterPrefix(), span, pace, &freed)
 	}
 	if err != nil {
@@ -102,14 +112,14 @@ func (r *Replica) DeleteOrphans(span ring.Span, pace func(bytes int) error) (fre
 }
 
 // deleteOrphansUnder deletes the orphans that have an entry under prefix, and adds to freed.
-func (r *Replica) deleteOrphansUnder(prefix []byte, span ring.Span, pace func(bytes int) error, freed *int64) error {
+func (r *Reclaimer) deleteOrphansUnder(prefix []byte, span ring.Span, pace func(bytes int) error, freed *int64) error {
 	q := core.KeysRequest{First: span.First, Last: span.Last, Limit: duePageKeys}
 	for {
 		b := &pageBuilder{q: &q}
 		read := 0
-		err := r.scanPage(prefix, b, func(key, value []byte) error {
+		err := r.store.scanPage(prefix, b, func(key, value []byte) error {
 			read += len(key) + len(value)
-			if !r.isOrphan(key) {
+			if !r.store.isOrphan(key) {
 				return b.skip(key, int64(len(value)))
 			}
 			return b.add(key, core.PageEntry{})
@@ -124,25 +134,25 @@ func (r *Replica) deleteOrphansUnder(prefix []byte, span ring.Span, pace func(by
 }
 
 // deleteKeys deletes the records and the registers of the entries' keys, and adds to freed.
-func (r *Replica) deleteKeys(entries []core.PageEntry, freed *int64) error {
-	return r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
+func (r *Reclaimer) deleteKeys(entries []core.PageEntry, freed *int64) error {
+	return r.locks.forEachGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
 		for _, i := range group {
 			key := entries[i].Key
 			var k keyState
 			var err error
-			k.head, err = r.headForWrite(key, func(core.Record) bool { return true })
-			if err == nil && len(r.prefixes()) > 1 {
-				k.register, err = r.registerOf(key, &k.head)
+			k.head, err = r.versions.headForWrite(key, func(core.Record) bool { return true })
+			if err == nil && len(r.store.prefixes()) > 1 {
+				k.register, err = r.store.registerOf(key, &k.head)
 			}
 			if err == nil {
-				err = r.update(c, key, k, keyState{})
+				err = r.writer.update(c, key, k, keyState{})
 			}
 			if err != nil {
 				return err
 			}
 			*freed += k.head.Bytes(len(key))
 		}
-		return r.apply(c, core.SyncLater)
+		return r.writer.apply(c, core.SyncLater)
 	})
 }

@@ -20,7 +20,7 @@ import (
 func requireDrops(t *testing.T, r *Replica, now int64, want int) {
 	t.Helper()
 	dropped := 0
-	require.NoError(t, r.DropExpired(Drop{Now: now, Pace: noPace, OnDrop: func(changed int) { dropped += changed }}))
+	require.NoError(t, r.Reclaimer.DropExpired(Drop{Now: now, Pace: noPace, OnDrop: func(changed int) { dropped += changed }}))
 	require.Equal(t, want, dropped)
 	require.Empty(t, checkIndex(t, r))
 }
@@ -90,7 +90,7 @@ func TestMergeDroppedAndIntactCopy(t *testing.T) {
 			merged, err := r.Merge([]byte("k"), core.Record{c.other}, core.SyncLater)
 			require.NoError(t, err)
 			require.False(t, merged.Changed)
-			_, err = r.MergePage([]core.PageEntry{{Key: []byte("k"), Record: core.Record{c.other, sibling.Sibling}}})
+			_, err = r.Copier.MergePage([]core.PageEntry{{Key: []byte("k"), Record: core.Record{c.other, sibling.Sibling}}})
 			require.NoError(t, err)
 			require.Equal(t, []string{c.want, "sibling"}, texts(t, r, "k"))
 		}
@@ -102,7 +102,7 @@ func TestMergeDroppedAndIntactCopy(t *testing.T) {
 			record, err := r.Read([]byte("k"))
 			require.NoError(t, err)
 			require.Equal(t, without[0], record[0])
-			require.Equal(t, 1, entries(t, r.opts.Store))
+			require.Equal(t, 1, entries(t, r.store.Store))
 		}
 	}
 }
@@ -147,11 +147,11 @@ func TestDeleteOrphans(t *testing.T) {
 	registers, err := r.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9, Content: core.ListRegisters})
 	require.NoError(t, err)
 
-	r.opts.IsOrphan = func(k []byte) bool { return bytes.HasPrefix(k, []byte("orphan")) }
+	r.store.orphans = func(k []byte) bool { return bytes.HasPrefix(k, []byte("orphan")) }
 	require.Equal(t, []string{"kept"}, listKeys(t, r, core.KeysRequest{Limit: 9}))
 	_, err = r.Answer(&core.ReadRequest{Key: key})
 	require.ErrorIs(t, err, core.ErrRefused)
-	freed, err := r.DeleteOrphans(ring.Span{Last: math.MaxUint64}, noPace)
+	freed, err := r.Reclaimer.DeleteOrphans(ring.Span{Last: math.MaxUint64}, noPace)
 	require.NoError(t, err)
 	require.Greater(t, freed, int64(core.MaxInlineBytes))
 
@@ -160,14 +160,14 @@ func TestDeleteOrphans(t *testing.T) {
 	require.ErrorIs(t, err, core.ErrRefused)
 	_, err = step(r, "orphan", 1, 0, register.Request{Kind: register.Prepare, Ballot: ballot(1, 9)})
 	require.ErrorIs(t, err, core.ErrRefused)
-	changed, err := r.MergePage([]core.PageEntry{{Key: key, Record: record}})
+	changed, err := r.Copier.MergePage([]core.PageEntry{{Key: key, Record: record}})
 	require.NoError(t, err)
 	require.Zero(t, changed)
-	require.NoError(t, r.AdoptPage(registers.Entries))
+	require.NoError(t, r.Copier.AdoptPage(registers.Entries))
 	_, err = r.Learn([]register.Decision{{Key: key, Ballot: ballot(1, 9), Value: register.Value{Record: record}}})
 	require.NoError(t, err)
 
-	r.opts.IsOrphan = nil
+	r.store.orphans = nil
 	for _, content := range []core.Content{core.ListDots, core.ListRegisters} {
 		require.Equal(t, []string{"kept"}, listKeys(t, r, core.KeysRequest{Limit: 9, Content: content}))
 	}

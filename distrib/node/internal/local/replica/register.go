@@ -24,15 +24,15 @@ var ErrRegisterRebuilding = fmt.Errorf("this node is still rebuilding the key's 
 // If durable is false, a crash could undo the state in the reply. The caller must then hold the
 // reply until a Sync that started after Step has completed.
 func (r *Replica) Step(key []byte, fence, rejoin uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
-	defer r.lock(key).Unlock()
+	defer r.locks.lock(key).Unlock()
 	if reply, err = r.step(key, fence, rejoin, q); err != nil {
 		return register.Reply{}, false, fmt.Errorf("%s request for register %q: %w", q.Kind, key, err)
 	}
-	return reply, r.stripeOf(key).needsSync <= r.syncsDone.Load(), nil
+	return reply, r.locks.isDurable(r.locks.stripeOf(key)), nil
 }
 
 func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (register.Reply, error) {
-	if r.isOrphan(key) {
+	if r.store.isOrphan(key) {
 		return register.Reply{}, errNamespaceDropped
 	}
 	if q.Kind == register.Query && (q.Digest || !q.Have.Zero()) && rejoin == 0 {
@@ -40,7 +40,7 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 			return reply, err
 		}
 	}
-	k, err := r.load(key)
+	k, err := r.store.load(key)
 	if err != nil {
 		return register.Reply{}, err
 	}
@@ -53,7 +53,7 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 		return register.Reply{}, fmt.Errorf("%w: %w", core.ErrRecordTooLarge, core.ErrRefused)
 	}
 	if !s.Reply.DataOmitted {
-		if err := r.loadValues(key, &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
+		if err := r.store.loadValues(key, &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
 			return register.Reply{}, err
 		}
 	}
@@ -63,13 +63,13 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	next := keyState{k.head, s.State}
 	next.head.Record = vclock.Merge(k.head.Record, s.Learned)
 	s.Reply.Learned = s.Learned != nil
-	return s.Reply, r.applyUpdate(key, k, next)
+	return s.Reply, r.writer.applyUpdate(key, k, next)
 }
 
 // queryIndex answers a query from the index of versions, if it changes nothing and its reply
 // carries no value.
 func (r *Replica) queryIndex(key []byte, fence uint64, q *register.Request) (reply register.Reply, ok bool, err error) {
-	k, found, err := r.loadIndexed(key)
+	k, found, err := r.Versions.loadIndexed(key)
 	if !found || err != nil {
 		return reply, false, err
 	}
@@ -93,7 +93,7 @@ func externalBytes(h *core.Head, some core.Record) (n int) {
 // the registers hold the values durably. It returns the indexes in list of the values that this
 // node may lack.
 func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
-	err = r.forEachLockedGroup(len(list), func(i int) []byte { return list[i].Key }, func(group []int) error {
+	err = r.locks.forEachGroup(len(list), func(i int) []byte { return list[i].Key }, func(group []int) error {
 		late, err := r.learnLocked(list, group)
 		lagging = append(lagging, late...)
 		return err
@@ -110,7 +110,7 @@ func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging 
 	c := newBatch()
 	for _, at := range indexes {
 		d := &list[at]
-		if r.isOrphan(d.Key) {
+		if r.store.isOrphan(d.Key) {
 			continue
 		}
 		isLagging, err := r.learn(c, d)
@@ -121,7 +121,7 @@ func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging 
 			lagging = append(lagging, at)
 		}
 	}
-	if err := r.apply(c, core.SyncLater); err != nil {
+	if err := r.writer.apply(c, core.SyncLater); err != nil {
 		return nil, fmt.Errorf("store %d decided values: %w", len(indexes), err)
 	}
 	return lagging, nil
@@ -139,18 +139,18 @@ func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error
 	}
 	next := keyState{k.head, state}
 	next.head.HasRegister, next.head.Record = true, vclock.Merge(k.head.Record, record)
-	return lagging, r.update(c, d.Key, k, next)
+	return lagging, r.writer.update(c, d.Key, k, next)
 }
 
 // loadForDecision is like load, but reads no value if d replaces both the register and the record.
 func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
 	if len(d.Value.Record) == 0 {
-		return r.load(d.Key)
+		return r.store.load(d.Key)
 	}
-	k, found, err := r.loadIndexed(d.Key)
+	k, found, err := r.Versions.loadIndexed(d.Key)
 	accepts := d.Ballot.Compare(k.register.Promised) >= 0 && d.Ballot != k.register.Accepted
 	if err != nil || (found && accepts && overwritesAll(d.Value.Record, k.head.Record)) {
 		return k, err
 	}
-	return r.load(d.Key)
+	return r.store.load(d.Key)
 }

@@ -151,7 +151,7 @@ func TestLearn(t *testing.T) {
 	mem := storetest.NewMem()
 	s := &spyStore{Store: mem}
 	r := start(t, mem, 1)
-	r.opts.Store = s
+	r.store.Store = s
 	var list []register.Decision
 	for i := range 600 {
 		key, at := fmt.Appendf(nil, "k%d", i), ballot(1, uint64(i+1))
@@ -203,7 +203,7 @@ func TestLearnHoldsNoLockWhileWaiting(t *testing.T) {
 	has := map[uint64]bool{}
 	for i := 0; len(list) < 3; i++ { // three keys in different stripes
 		key := fmt.Sprint("k", i)
-		if stripe := r.hash([]byte(key)) % stripes; !has[stripe] {
+		if stripe := r.locks.hash([]byte(key)) % stripes; !has[stripe] {
 			has[stripe] = true
 			at := ballot(1, 1)
 			v, _, _ := register.Apply(firstValue(nil), at.Time,
@@ -213,7 +213,7 @@ func TestLearnHoldsNoLockWhileWaiting(t *testing.T) {
 		}
 	}
 	s := &blockingStore{mem, make(chan struct{}, 2), make(chan struct{})}
-	r.opts.Store = s
+	r.store.Store = s
 	var all errgroup.Group
 	all.Go(func() error {
 		_, err := r.Merge(list[1].Key, core.Record{}, core.SyncNow)
@@ -306,16 +306,16 @@ func TestAdopt(t *testing.T) {
 		for _, k := range list {
 			got[string(k.Key)] = true
 		}
-		require.NoError(t, b.AdoptPage(list))
+		require.NoError(t, b.Copier.AdoptPage(list))
 		require.NoError(t, b.Sync())
-		require.NoError(t, b.AdoptPage(list))
-		require.Zero(t, b.opts.Store.(*storetest.Mem).Unsynced(), "the same page must change nothing")
+		require.NoError(t, b.Copier.AdoptPage(list))
+		require.Zero(t, b.store.Store.(*storetest.Mem).Unsynced(), "the same page must change nothing")
 	}
 	require.True(t, got["promised"])
 	delete(got, "promised")
 	reply = mustStep(t, b, "promised", register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
 	require.Equal(t, ballot(1, 5), reply.Promised)
-	h, err := b.readHead([]byte("promised"))
+	h, err := b.store.readHead([]byte("promised"))
 	require.NoError(t, err)
 	require.False(t, h.HasRegister, "a promise alone does not affect eventual reads")
 	require.Equal(t, want, got)
@@ -329,7 +329,7 @@ func TestAdopt(t *testing.T) {
 		require.Equal(t, ballot(1, 5), reply.Accepted)
 		require.Equal(t, key, string(reply.Value.Record[0].Value.Data))
 	}
-	err = b.AdoptPage([]core.PageEntry{{Key: []byte("k"), Register: []byte{9}}})
+	err = b.Copier.AdoptPage([]core.PageEntry{{Key: []byte("k"), Register: []byte{9}}})
 	require.ErrorContains(t, err, `copy register state of "k"`)
 }
 

@@ -26,7 +26,6 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -99,27 +98,24 @@ func (b *ActorEpochs) StartID() uint64 { return b.incarnation<<32 | uint64(b.fir
 
 func (b *ActorEpochs) next() uint64 { return b.incarnation<<32 | uint64(b.issued.Add(1)) }
 
-// Replica holds the records that a node keeps under one prefix of its store.
+// Replica holds the records that a node keeps under one prefix of its store. Each of its parts is
+// built from the parts that are listed above it.
 type Replica struct {
-	opts Options
-	size atomic.Int64
+	opts   Options
+	syncer groupSyncer
 
-	valuesLoaded atomic.Int64
+	store *recordStore
+	locks *keyLocks
 
-	locks        [stripes]stripe          // indexed by key hash
-	reservations [shards]reservationTable // indexed by key hash
+	Versions  *VersionIndex
+	Digests   *DigestTree
+	Deadlines *DeadlineIndex
 
-	deleteMu    sync.Mutex // serializes DeleteRange, backfills, and the steps of UpdateDigests and IndexVersions
-	deleting    atomic.Pointer[rangeDeletion]
-	backfilling atomic.Pointer[backfill]
+	writer *writer
 
-	coverage atomic.Pointer[coverage] // nil without an index of versions; changed under deleteMu
-	digests  digestTree
-	indexing atomic.Bool // buildIndex is scanning
-
-	// Calls of Sync are numbered in the order in which they start.
-	syncsStarted, syncsDone atomic.Uint64 // the highest number started, and the highest completed
-	syncer                  groupSyncer
+	Copier    *Copier
+	Reaper    *Reaper
+	Reclaimer *Reclaimer
 }
 
 // shards is the number of parts of the in-memory tables, each with its own lock.
@@ -127,7 +123,19 @@ const shards = 64
 
 // New returns a Replica over opts.Store.
 func New(opts Options) *Replica {
-	return &Replica{opts: opts, digests: digestTree{root: digestNode{shift: rootShift}}}
+	store := &recordStore{Store: opts.Store, prefix: opts.Prefix, orphans: opts.IsOrphan, skipUndecodable: opts.SkipUndecodable}
+	locks := &keyLocks{seed: opts.Node}
+	r := &Replica{opts: opts, store: store, locks: locks}
+	r.Versions = &VersionIndex{store: store, locks: locks, bulk: opts.Bulk}
+	r.Digests = &DigestTree{store: store, locks: locks, versions: r.Versions, root: digestNode{shift: rootShift}}
+	r.Deadlines = &DeadlineIndex{store: store, locks: locks, versions: r.Versions, epochs: opts.ActorEpochs}
+	r.writer = &writer{store: store, locks: locks, versions: r.Versions, digests: r.Digests, onChange: opts.OnChange}
+	r.Copier = &Copier{
+		store: store, locks: locks, versions: r.Versions, digests: r.Digests, writer: r.writer, bulk: opts.Bulk, backfillBytes: opts.BackfillBytes,
+	}
+	r.Reaper = &Reaper{store: store, locks: locks, deadlines: r.Deadlines, writer: r.writer}
+	r.Reclaimer = &Reclaimer{store: store, locks: locks, versions: r.Versions, deadlines: r.Deadlines, writer: r.writer}
+	return r
 }
 
 // Read returns the record of key, which is empty if the node has none.
@@ -142,11 +150,11 @@ func (r *Replica) Get(key []byte) (core.Head, error) { return r.getWithin(key, 0
 // getWithin is like Get, but returns a *core.WithheldError if maxBytes is not 0 and the record is
 // larger.
 func (r *Replica) getWithin(key []byte, maxBytes int) (core.Head, error) {
-	h, err := r.read(key, maxBytes, r.readValues)
+	h, err := r.read(key, maxBytes, r.store.readValues)
 	if errors.Is(err, errValueMissing) {
 		// A write removed a separately stored value after the head was read. Retry under the lock.
-		defer r.lock(key).Unlock()
-		h, err = r.read(key, maxBytes, r.loadValues)
+		defer r.locks.lock(key).Unlock()
+		h, err = r.read(key, maxBytes, r.store.loadValues)
 	}
 	if err != nil {
 		return core.Head{}, fmt.Errorf("read record of %q: %w", key, err)
@@ -155,7 +163,7 @@ func (r *Replica) getWithin(key []byte, maxBytes int) (core.Head, error) {
 }
 
 func (r *Replica) read(key []byte, maxBytes int, load func([]byte, *core.Head, core.Record) error) (core.Head, error) {
-	h, err := r.readHead(key)
+	h, err := r.store.readHead(key)
 	if bytes := int(h.Bytes(len(key))); err == nil && maxBytes > 0 && bytes > maxBytes {
 		err = &core.WithheldError{Bytes: bytes}
 	}
@@ -173,20 +181,20 @@ type MergeResult struct {
 
 // Merge merges versions of key into the local record.
 func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result MergeResult, err error) {
-	defer r.lock(key).Unlock()
-	if r.isOrphan(key) {
+	defer r.locks.lock(key).Unlock()
+	if r.store.isOrphan(key) {
 		return result, errNamespaceDropped
 	}
-	head := r.headKey(key)
-	h, err := r.headForMerge(key, other)
+	head := r.store.headKey(key)
+	h, err := r.Versions.headForMerge(key, other)
 	if err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
 	record := vclock.Merge(h.Record, other)
 	if vclock.SameVersions(h.Record, record) {
-		return MergeResult{Siblings: core.CountSiblings(record)}, r.syncStore(sync)
+		return MergeResult{Siblings: core.CountSiblings(record)}, r.store.sync(sync)
 	}
-	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
+	if err := r.writer.storeRecord(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
 	return MergeResult{Changed: true, Siblings: core.CountSiblings(record)}, nil
@@ -194,16 +202,12 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result M
 
 // Sync makes all writes that completed before the call durable.
 func (r *Replica) Sync() error {
-	n := r.syncsStarted.Add(1)
-	if err := r.syncStore(core.SyncNow); err != nil {
+	n := r.locks.beginSync()
+	if err := r.store.sync(core.SyncNow); err != nil {
 		return err
 	}
-	for {
-		last := r.syncsDone.Load()
-		if last >= n || r.syncsDone.CompareAndSwap(last, n) {
-			return nil
-		}
-	}
+	r.locks.noteSynced(n)
+	return nil
 }
 
 // SyncTo is like Sync for the given durability.
@@ -211,24 +215,24 @@ func (r *Replica) SyncTo(sync core.Sync) error {
 	if sync == core.SyncNow {
 		return r.Sync()
 	}
-	return r.syncStore(sync)
+	return r.store.sync(sync)
 }
 
 // SizeDelta returns the net change since New in the bytes of keys and values, over all versions.
 // It ignores DeleteRange, which would have to read the range.
-func (r *Replica) SizeDelta() int64 { return r.size.Load() }
+func (r *Replica) SizeDelta() int64 { return r.writer.size.Load() }
 
 // SizeOf returns the size of a record of key as SizeDelta counts it.
-func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.headKey(key))) }
+func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.store.headKey(key))) }
 
 // ValuesLoaded returns the number of non-empty values that the replica has read from its store,
 // whether or not it needed their bytes. Copies of separate registers do not count.
-func (r *Replica) ValuesLoaded() int64 { return r.valuesLoaded.Load() }
+func (r *Replica) ValuesLoaded() int64 { return r.store.valuesLoaded.Load() }
 
 // Scan calls visit in token order for every record whose token has its high 64 bits between first
 // and last, inclusive. The record of a key with a register may be empty. key and h are valid only
 // until visit returns. Scan stops at the first error from visit and returns it.
 func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) error) error {
-	lower, upper := core.TokenBounds(r.opts.Prefix, first, last)
-	return r.scanBetween(r.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })
+	lower, upper := core.TokenBounds(r.store.prefix, first, last)
+	return r.store.scanBetween(r.store.prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })
 }

@@ -26,7 +26,7 @@ func startUnindexed(t require.TestingT, s core.Store, node uint64) *Replica {
 	epochs, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
 	r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
-	require.NoError(t, r.LoadVersions(s))
+	require.NoError(t, r.Versions.Load(s))
 	return r
 }
 
@@ -448,5 +448,5 @@ func TestDuplicateWriteIsSynced(t *testing.T) {
 // of a seed.
 func TestStripesAreDeterministic(t *testing.T) {
 	key := []byte("k")
-	require.Equal(t, New(Options{Node: 1}).hash(key), New(Options{Node: 1}).hash(key))
+	require.Equal(t, New(Options{Node: 1}).locks.hash(key), New(Options{Node: 1}).locks.hash(key))
 }

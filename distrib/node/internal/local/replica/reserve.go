@@ -17,7 +17,7 @@ import (
 // Overwrites that overlap on one node therefore do not become siblings. Any other write replaces
 // q.Past as extended by core.PastOfWrite, and may fail with core.ErrTooManySiblings.
 func (r *Replica) Reserve(q *core.ReserveRequest) (*core.Reservation, error) {
-	err := r.evictReservations(r.reservationsOf(q.Key))
+	err := r.evictReservations(r.writer.reservationsOf(q.Key))
 	var reserved *core.Reservation
 	if err == nil {
 		reserved, err = r.reserve(q)
@@ -29,12 +29,12 @@ func (r *Replica) Reserve(q *core.ReserveRequest) (*core.Reservation, error) {
 }
 
 func (r *Replica) reserve(q *core.ReserveRequest) (*core.Reservation, error) {
-	defer r.lock(q.Key).Unlock()
-	h, err := r.readVersions(q.Key)
+	defer r.locks.lock(q.Key).Unlock()
+	h, err := r.Versions.readVersions(q.Key)
 	if err != nil {
 		return nil, err
 	}
-	table := r.reservationsOf(q.Key)
+	table := r.writer.reservationsOf(q.Key)
 	unstored := table.get(q.Key).versions
 	var past vclock.Clock
 	if q.Overwrite {
@@ -56,7 +56,7 @@ func (r *Replica) reserve(q *core.ReserveRequest) (*core.Reservation, error) {
 // nextDot returns the dot for the next write of key, whose head is h and whose writer has seen
 // past. The caller must hold the key's lock.
 func (r *Replica) nextDot(key []byte, h *core.Head, past vclock.Clock) (vclock.Dot, error) {
-	last := r.lastDot(key, h.LastDot)
+	last := r.writer.lastDot(key, h.LastDot)
 	if last.Counter == 0 || last.Node != r.opts.Node || last.ActorEpoch>>32 != r.opts.ActorEpochs.incarnation {
 		last = vclock.Dot{Actor: vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}}
 	}
@@ -68,8 +68,8 @@ func (r *Replica) nextDot(key []byte, h *core.Head, past vclock.Clock) (vclock.D
 
 // lastDot returns the last dot that this node has reserved for key. stored is the one in the key's
 // head. The caller must hold the key's lock.
-func (r *Replica) lastDot(key []byte, stored vclock.Dot) vclock.Dot {
-	if last := r.reservationsOf(key).get(key).last; last.Counter != 0 {
+func (w *writer) lastDot(key []byte, stored vclock.Dot) vclock.Dot {
+	if last := w.reservationsOf(key).get(key).last; last.Counter != 0 {
 		return last
 	}
 	return stored
@@ -92,10 +92,10 @@ func (r *Replica) evictReservations(t *reservationTable) error {
 // evictReservation moves the last dot of key from t to the key's head, so that the dot is not
 // issued again. A key without a head starts a new actor epoch anyway.
 func (r *Replica) evictReservation(t *reservationTable, key []byte) error {
-	defer r.lock(key).Unlock()
-	h, err := r.readHead(key)
+	defer r.locks.lock(key).Unlock()
+	h, err := r.store.readHead(key)
 	if err == nil && (len(h.Record) > 0 || h.HasRegister) {
-		err = r.store(key, r.headKey(key), h, h, core.SyncLater)
+		err = r.writer.storeRecord(key, r.store.headKey(key), h, h, core.SyncLater)
 	}
 	if err == nil {
 		t.remove(key)
@@ -103,8 +103,8 @@ func (r *Replica) evictReservation(t *reservationTable, key []byte) error {
 	return err
 }
 
-func (r *Replica) reservationsOf(key []byte) *reservationTable {
-	return &r.reservations[r.hash(key)%shards]
+func (w *writer) reservationsOf(key []byte) *reservationTable {
+	return &w.reservations[w.locks.hash(key)%shards]
 }
 
 // reservationBytes is the approximate limit on the size of a replica's reservations.

@@ -36,7 +36,7 @@ func neighbors(r *Replica) func() []byte {
 	return func() []byte {
 		for {
 			n++
-			if other := fmt.Append(nil, padding, n); r.reservationsOf(other) == r.reservationsOf(key) {
+			if other := fmt.Append(nil, padding, n); r.writer.reservationsOf(other) == r.writer.reservationsOf(key) {
 				return other
 			}
 		}
@@ -45,7 +45,7 @@ func neighbors(r *Replica) func() []byte {
 
 // evict abandons reservations of other keys until the table has evicted that of key.
 func evict(t *testing.T, r *Replica) {
-	table, next := r.reservationsOf(key), neighbors(r)
+	table, next := r.writer.reservationsOf(key), neighbors(r)
 	for table.get(key).last.Counter != 0 {
 		reserve(t, r, core.ReserveRequest{Key: next()}, "")
 		require.Less(t, table.bytes, reservationBytes/shards+2*distrib.MaxKeyBytes)
@@ -74,7 +74,7 @@ func TestOverlappingReservations(t *testing.T) {
 			mustMerge(t, r, "key", versions[i])
 		}
 		require.Equal(t, []string{"second", "sibling"}, texts(t, r, "key"), "order %v", order)
-		require.Zero(t, r.reservationsOf(key).bytes, "a stored reservation must leave the table")
+		require.Zero(t, r.writer.reservationsOf(key).bytes, "a stored reservation must leave the table")
 	}
 }
 
@@ -101,7 +101,7 @@ func TestReservedDotIsNotReissued(t *testing.T) {
 		"removal": func(t *testing.T, n *node) {
 			record, err := n.Read(key)
 			require.NoError(t, err)
-			require.NoError(t, n.RemovePage([]core.PageEntry{{Key: key, Record: record}}))
+			require.NoError(t, n.Copier.RemovePage([]core.PageEntry{{Key: key, Record: record}}))
 		},
 	}
 	for name, event := range events {
@@ -165,7 +165,7 @@ func TestEvictionOfDamagedKey(t *testing.T) {
 	for s.hits == 0 {
 		reserve(t, r, core.ReserveRequest{Key: next()}, "")
 	}
-	require.Equal(t, abandoned.Dot, r.reservationsOf(key).get(key).last)
+	require.Equal(t, abandoned.Dot, r.writer.reservationsOf(key).get(key).last)
 }
 
 // Three nodes reserve versions, store them at any time, repeatedly or never, and restart. They must

@@ -49,7 +49,7 @@ func (x *Rewriter) Rewrite(span damage.Span, pages []core.Page, keep bool) (err 
 		err = x.keep(span)
 	} else {
 		lower, upper := span.Bounds([]byte{byte(x.space)})
-		err = x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+		err = x.raw.store.DeleteRange(lower, upper, core.SyncLater)
 	}
 	var separate []string
 	if err == nil && x.space == core.SpaceRegister {
@@ -62,10 +62,10 @@ func (x *Rewriter) Rewrite(span damage.Span, pages []core.Page, keep bool) (err 
 		err = x.markRegisters(span)
 	}
 	switch {
-	case err != nil || x.live.coverage.Load() == nil:
+	case err != nil || x.live.Versions.coverage.Load() == nil:
 		return err
 	case x.space == core.SpaceRegister:
-		return x.live.correctEntries(separate, x.raw)
+		return x.live.Versions.correctEntries(separate, x.raw.store)
 	}
 	return x.correctVersions(span)
 }
@@ -76,7 +76,7 @@ func (x *Rewriter) correctVersions(span damage.Span) error {
 		return nil
 	}
 	for more := true; more; {
-		end, _, err := x.raw.correctPage(span)
+		end, _, err := x.raw.Versions.correctPage(span, indexPageBytes)
 		if err != nil {
 			return err
 		}
@@ -88,10 +88,10 @@ func (x *Rewriter) correctVersions(span damage.Span) error {
 // keep makes the entries of span usable. The index of deadlines may lack them, so it becomes
 // incomplete.
 func (x *Rewriter) keep(span damage.Span) error {
-	err := x.raw.opts.Store.Apply([]core.Op{{Key: indexBegunKey, Delete: true}}, core.SyncLater)
+	err := x.raw.store.Apply([]core.Op{{Key: indexBegunKey, Delete: true}}, core.SyncLater)
 	if err == nil && x.space == core.SpaceRegister {
 		err = x.deleteUndecodable(span, func(span damage.Span) error {
-			return x.raw.scanSeparateIn(span, func(uint64, []byte, []byte, *register.State) error { return nil })
+			return x.raw.store.scanSeparateIn(span, func(uint64, []byte, []byte, *register.State) error { return nil })
 		})
 	}
 	for _, part := range x.lostRecords.Within(span) {
@@ -112,26 +112,26 @@ func (x *Rewriter) deleteUndecodable(span damage.Span, scan func(damage.Span) er
 	if err := scan(span); err != nil {
 		return err
 	}
-	return x.raw.opts.Store.Apply(x.undecodable, core.SyncLater)
+	return x.raw.store.Apply(x.undecodable, core.SyncLater)
 }
 
 // keepRecords deletes the records that lack a separately stored value. The others forget their last
 // dot, because it may be outdated.
 func (x *Rewriter) keepRecords(span damage.Span) error {
-	lower, upper := span.Bounds(x.raw.opts.Prefix)
-	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
+	lower, upper := span.Bounds(x.raw.store.prefix)
+	return x.raw.store.scanBetween(x.raw.store.prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
 		next := core.Head{Record: h.Record} // markRegisters sets HasRegister again
-		switch err := x.raw.readValues(key, &h, h.Record); {
+		switch err := x.raw.store.readValues(key, &h, h.Record); {
 		case errors.Is(err, errValueMissing):
 			next.Record = nil
 		case err != nil || (h.LastDot == vclock.Dot{} && !h.HasRegister && h.Register == nil):
 			return err
 		}
 		c := newBatch()
-		if err := x.raw.putHead(c, key, x.raw.headKey(key), h, next); err != nil {
+		if err := x.raw.writer.putHead(c, key, x.raw.store.headKey(key), h, next); err != nil {
 			return err
 		}
-		return x.raw.apply(c, core.SyncLater)
+		return x.raw.writer.apply(c, core.SyncLater)
 	})
 }
 
@@ -139,14 +139,14 @@ func (x *Rewriter) keepRecords(span damage.Span) error {
 // of the other intact records that had a register.
 func (x *Rewriter) restoreInline(span damage.Span) (separate []string, _ error) {
 	for _, part := range (damage.Keys{span}).Without(x.lostRecords) {
-		if err := x.live.scanVersionsIn(part, func(_ uint64, key []byte, h core.Head) error {
+		if err := x.live.Versions.scanVersionsIn(part, func(_ uint64, key []byte, h core.Head) error {
 			c := newBatch()
 			if h.Register != nil {
 				c.markInline(key)
 			} else if h.HasRegister {
 				separate = append(separate, string(key))
 			}
-			return x.raw.apply(c, core.SyncLater)
+			return x.raw.writer.apply(c, core.SyncLater)
 		}); err != nil {
 			return nil, err
 		}
@@ -156,24 +156,24 @@ func (x *Rewriter) restoreInline(span damage.Span) (separate []string, _ error) 
 
 // keepInline copies the registers out of lost records.
 func (x *Rewriter) keepInline(span damage.Span) error {
-	lower, upper := span.Bounds(x.raw.opts.Prefix)
-	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
+	lower, upper := span.Bounds(x.raw.store.prefix)
+	return x.raw.store.scanBetween(x.raw.store.prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
 		if h.Register == nil {
 			return nil
 		}
 		c := newBatch()
-		s, err := x.raw.registerOf(key, &h)
+		s, err := x.raw.store.registerOf(key, &h)
 		if err == nil {
 			err = x.adopt(c, key, &s)
 		}
-		return cmp.Or(err, x.raw.apply(c, core.SyncLater))
+		return cmp.Or(err, x.raw.writer.apply(c, core.SyncLater))
 	})
 }
 
-// add merges records as Replica.MergePage does, or adopts registers as Replica.AdoptPage does.
+// add merges records as Copier.MergePage does, or adopts registers as Copier.AdoptPage does.
 func (x *Rewriter) add(entries []core.PageEntry) error {
 	if x.space == core.SpaceData {
-		_, err := x.raw.MergePage(entries)
+		_, err := x.raw.Copier.MergePage(entries)
 		return err
 	}
 	c := newBatch()
@@ -186,21 +186,21 @@ func (x *Rewriter) add(entries []core.PageEntry) error {
 			return fmt.Errorf("copy register state of %q: %w", k.Key, err)
 		}
 	}
-	return x.raw.opts.Bulk.Write(entries, func() error { return x.raw.apply(c, core.SyncLater) })
+	return x.raw.Copier.bulk.Write(entries, func() error { return x.raw.writer.apply(c, core.SyncLater) })
 }
 
-// adopt is like Replica.adopt, but does not write the key's record, which may be lost too. It skips
+// adopt is like writer.adopt, but does not write the key's record, which may be lost too. It skips
 // an inline register that is intact.
 func (x *Rewriter) adopt(c *batch, key []byte, other *register.State) error {
-	own, inline, err := x.raw.readSeparate(key)
+	own, inline, err := x.raw.store.readSeparate(key)
 	if inline && !x.lostRecords.Has(key) {
-		h, err := x.live.readVersions(key)
+		h, err := x.live.Versions.readVersions(key)
 		if err != nil || h.Register != nil {
 			return err
 		}
 	}
 	next, changed := own.Adopt(other)
-	if err != nil || !changed || x.raw.isOrphan(key) {
+	if err != nil || !changed || x.raw.store.isOrphan(key) {
 		return err
 	}
 	c.putSeparate(key, &next)
@@ -215,7 +215,7 @@ func (x *Rewriter) markRegisters(span damage.Span) error {
 	if x.space == core.SpaceRegister {
 		records = x.live
 	}
-	return x.raw.scanSeparateIn(span, func(_ uint64, key, _ []byte, s *register.State) error {
+	return x.raw.store.scanSeparateIn(span, func(_ uint64, key, _ []byte, s *register.State) error {
 		if !s.HasValue() || (records == x.live && x.lostRecords.Has(key)) {
 			return nil
 		}
@@ -224,14 +224,14 @@ func (x *Rewriter) markRegisters(span damage.Span) error {
 }
 
 func (r *Replica) markRegister(key []byte) error {
-	defer r.lock(key).Unlock()
-	h, err := r.readHead(key)
+	defer r.locks.lock(key).Unlock()
+	h, err := r.store.readHead(key)
 	if err != nil || h.HasRegister {
 		return err
 	}
 	c := newBatch()
-	if err := r.putHead(c, key, r.headKey(key), h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
+	if err := r.writer.putHead(c, key, r.store.headKey(key), h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
 		return err
 	}
-	return r.apply(c, core.SyncLater)
+	return r.writer.apply(c, core.SyncLater)
 }

@@ -13,7 +13,7 @@ import (
 // its entry in core.SpaceRegister may be missing or outdated, so it lists both and merges them.
 func (r *Replica) salvageRegisters(q *core.KeysRequest) (core.Page, error) {
 	separate, inline := &pageBuilder{q: q}, &pageBuilder{q: q}
-	if err := r.scanPage(core.RegisterPrefix(), separate, func(key, state []byte) error {
+	if err := r.store.scanPage(core.RegisterPrefix(), separate, func(key, state []byte) error {
 		if len(state) == 0 {
 			return separate.skip(key, 0)
 		}
@@ -21,7 +21,7 @@ func (r *Replica) salvageRegisters(q *core.KeysRequest) (core.Page, error) {
 	}); err != nil {
 		return core.Page{}, err
 	}
-	if err := r.scanPage(r.opts.Prefix, inline, func(key, head []byte) error { return r.listInline(inline, key, head) }); err != nil {
+	if err := r.store.scanPage(r.store.prefix, inline, func(key, head []byte) error { return r.listInline(inline, key, head) }); err != nil {
 		return core.Page{}, err
 	}
 	pages := []core.Page{separate.page, inline.page}
@@ -42,14 +42,14 @@ func (r *Replica) salvageRegisters(q *core.KeysRequest) (core.Page, error) {
 
 // listInline adds the inline register of an encoded head to a page.
 func (r *Replica) listInline(b *pageBuilder, key, encoded []byte) error {
-	h, err := r.decodeHead(r.opts.Prefix, key, encoded)
+	h, err := r.store.decodeHead(r.store.prefix, key, encoded)
 	if err != nil {
 		return err
 	}
 	if h.Register == nil {
 		return b.skip(key, int64(len(encoded)))
 	}
-	s, err := r.registerOf(key, &h)
+	s, err := r.store.registerOf(key, &h)
 	if err != nil {
 		return fmt.Errorf("read register state of %q: %w", key, err)
 	}

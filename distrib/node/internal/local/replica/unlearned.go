@@ -17,9 +17,9 @@ import (
 // superseded stays separate, with its values. Once the scan has read more bytes than the same keys
 // take in the index of versions, it finishes the page from that index.
 func (r *Replica) listUnlearned(b *pageBuilder) error {
-	indexed := r.coverage.Load().includes(b.q.First, b.q.Last) && !r.lost().Registers.Overlaps(b.q.First, b.q.Last)
+	indexed := r.Versions.coverage.Load().includes(b.q.First, b.q.Last) && !r.store.lost().Registers.Overlaps(b.q.First, b.q.Last)
 	var switchAfter []byte
-	err := r.scanPage(core.RegisterPrefix(), b, func(key, encoded []byte) error {
+	err := r.store.scanPage(core.RegisterPrefix(), b, func(key, encoded []byte) error {
 		err := r.addIfUnlearned(b, key, encoded)
 		if err == nil && indexed && b.skippedBytes > b.skippedKeys*versionEntryBytes {
 			switchAfter = bytes.Clone(key)
@@ -31,22 +31,22 @@ func (r *Replica) listUnlearned(b *pageBuilder) error {
 	if err != nil || !b.q.Advance(switchAfter) {
 		return err
 	}
-	return r.withVersions(b.q.First, b.q.Last, func(prefix []byte) error {
-		return r.scanPage(prefix, b, func(key, entry []byte) error { return r.addIfUncovered(b, prefix, key, entry) })
+	return r.Versions.withVersions(b.q.First, b.q.Last, func(prefix []byte) error {
+		return r.store.scanPage(prefix, b, func(key, entry []byte) error { return r.addIfUncovered(b, prefix, key, entry) })
 	})
 }
 
 // addIfUncovered is like addIfUnlearned, given the key's head under prefix. It reads the register
 // only if that is separate, and the head does not show that the record covers it.
 func (r *Replica) addIfUncovered(b *pageBuilder, prefix, key, head []byte) error {
-	h, err := r.decodeHead(prefix, key, head)
+	h, err := r.store.decodeHead(prefix, key, head)
 	if err != nil {
 		return err
 	}
 	if !h.HasRegister || h.Register != nil || h.Covered != [4]uint64{} || mutants.Enabled(mutants.AssumeRegistersCovered) {
 		return b.skip(key, 0)
 	}
-	encoded, err := r.opts.Store.Get(registerKey(key))
+	encoded, err := r.store.Get(registerKey(key))
 	if err != nil && !errors.Is(err, core.ErrNotFound) {
 		return fmt.Errorf("read register state of %q: %w", key, err)
 	}
@@ -58,15 +58,15 @@ func (r *Replica) addIfUnlearned(b *pageBuilder, key, encoded []byte) error {
 	if len(encoded) == 0 { // inline
 		return b.skip(key, 0)
 	}
-	s, err := r.decodeSeparate(key, encoded)
+	s, err := r.store.decodeSeparate(key, encoded)
 	if err != nil {
 		return err
 	}
-	r.countLoaded(s.Value.Record)
+	r.store.countLoaded(s.Value.Record)
 	switch unlearned, err := r.isUnlearned(key, &s); {
 	case err != nil:
 		return err
-	case unlearned && !r.isOrphan(key):
+	case unlearned && !r.store.isOrphan(key):
 		return b.add(key, core.PageEntry{})
 	}
 	return b.skip(key, int64(len(encoded)))
@@ -74,6 +74,6 @@ func (r *Replica) addIfUnlearned(b *pageBuilder, key, encoded []byte) error {
 
 // isUnlearned reports whether the register s of key has a version that the key's record lacks.
 func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
-	h, err := r.readVersions(key)
+	h, err := r.Versions.readVersions(key)
 	return hasUncovered(s.Value.Record, h.Record), err
 }

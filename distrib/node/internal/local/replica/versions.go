@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -38,6 +39,15 @@ import (
 // IndexVersions cannot pass it.
 
 var versionPrefix = []byte{byte(core.SpaceVersion)}
+
+// VersionIndex is the index of versions of a Replica. Where it is unusable, it reads the heads.
+type VersionIndex struct {
+	store *recordStore
+	locks *keyLocks
+	bulk  core.BulkGate
+
+	coverage atomic.Pointer[coverage] // nil without an index; changed under rangeMu
+}
 
 // coverage describes which part of the index is usable. It is immutable.
 type coverage struct {
@@ -83,14 +93,14 @@ func (c *batch) putVersions(head []byte, h core.Head, lengths []int) (err error)
 
 // readIndex returns the entry of key. If found is false, the caller must read the head. That
 // includes a key without an entry, for which the head's lookup usually ends at a Bloom filter.
-func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
+func (v *VersionIndex) readIndex(key []byte) (h core.Head, found bool, err error) {
 	token := ring.TokenOf(key).Hi
-	before := r.coverage.Load()
+	before := v.coverage.Load()
 	if !before.includes(token, token) {
 		return h, false, nil
 	}
-	b, err := r.opts.Store.Get(core.HeadKey(versionPrefix, token, key))
-	if errors.Is(err, core.ErrNotFound) || errors.Is(err, core.ErrDamaged) || r.coverage.Load().generation != before.generation {
+	b, err := v.store.Get(core.HeadKey(versionPrefix, token, key))
+	if errors.Is(err, core.ErrNotFound) || errors.Is(err, core.ErrDamaged) || v.coverage.Load().generation != before.generation {
 		return h, false, nil
 	}
 	if err != nil {
@@ -101,26 +111,26 @@ func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
 }
 
 // readVersions is like readHead, but the result may lack all values and the register's history.
-func (r *Replica) readVersions(key []byte) (core.Head, error) {
-	if h, found, err := r.readIndex(key); found || err != nil {
+func (v *VersionIndex) readVersions(key []byte) (core.Head, error) {
+	if h, found, err := v.readIndex(key); found || err != nil {
 		return h, err
 	}
-	return r.readHead(key)
+	return v.store.readHead(key)
 }
 
 // headForWrite returns the head that a write will replace. It lacks the values if no register
 // shares them, and if discardsValues reports that the write keeps none of them.
-func (r *Replica) headForWrite(key []byte, discardsValues func(old core.Record) bool) (core.Head, error) {
-	h, found, err := r.readIndex(key)
+func (v *VersionIndex) headForWrite(key []byte, discardsValues func(old core.Record) bool) (core.Head, error) {
+	h, found, err := v.readIndex(key)
 	if err != nil || (found && h.Register == nil && discardsValues(h.Record)) {
 		return h, err
 	}
-	return r.readHead(key)
+	return v.store.readHead(key)
 }
 
 // headForMerge is headForWrite for a merge with other.
-func (r *Replica) headForMerge(key []byte, other core.Record) (core.Head, error) {
-	return r.headForWrite(key, func(old core.Record) bool { return overwritesAll(other, old) })
+func (v *VersionIndex) headForMerge(key []byte, other core.Record) (core.Head, error) {
+	return v.headForWrite(key, func(old core.Record) bool { return overwritesAll(other, old) })
 }
 
 // overwritesAll reports whether a merge with other keeps no version of old.
@@ -130,12 +140,14 @@ func overwritesAll(other, old core.Record) bool {
 
 // StoredBytes returns the size of key's record, or 0 if the record cannot be read. It never waits
 // for a write.
-func (r *Replica) StoredBytes(key []byte) int {
+func (r *Replica) StoredBytes(key []byte) int { return r.Versions.storedBytes(key) }
+
+func (v *VersionIndex) storedBytes(key []byte) int {
 	token := ring.TokenOf(key).Hi
-	before := r.coverage.Load()
-	h, found, _ := r.readIndex(key) // the operation that needs the record reports any error
-	if !found && (!before.includes(token, token) || r.coverage.Load() != before) {
-		h, _ = r.readHead(key)
+	before := v.coverage.Load()
+	h, found, _ := v.readIndex(key) // the operation that needs the record reports any error
+	if !found && (!before.includes(token, token) || v.coverage.Load() != before) {
+		h, _ = v.store.readHead(key)
 	}
 	return int(h.Bytes(len(key)))
 }
@@ -144,29 +156,29 @@ var errIndexQuarantined = fmt.Errorf("a quarantine has interrupted the scan of v
 
 // withVersions calls scan with the prefix of the index if that covers a token range, and otherwise
 // with the prefix of the heads. After an error, the caller must discard the results of scan.
-func (r *Replica) withVersions(first, last uint64, scan func(prefix []byte) error) error {
-	before := r.coverage.Load()
+func (v *VersionIndex) withVersions(first, last uint64, scan func(prefix []byte) error) error {
+	before := v.coverage.Load()
 	if !before.includes(first, last) {
-		return scan(r.opts.Prefix)
+		return scan(v.store.prefix)
 	}
 	err := scan(versionPrefix)
-	if r.coverage.Load().generation != before.generation {
+	if v.coverage.Load().generation != before.generation {
 		return errIndexQuarantined
 	}
 	return err
 }
 
-// scanVersions is like Scan, for heads as readVersions returns them.
-func (r *Replica) scanVersions(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
-	if r.lost().Records.Overlaps(first, last) { // each retry would otherwise read up to the lost keys
+// scanVersions is like Replica.Scan, for heads as readVersions returns them.
+func (v *VersionIndex) scanVersions(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
+	if v.store.lost().Records.Overlaps(first, last) { // each retry would otherwise read up to the lost keys
 		return damage.ErrLost
 	}
-	return r.scanVersionsIn(damage.Span{First: first, Last: last}, visit)
+	return v.scanVersionsIn(damage.Span{First: first, Last: last}, visit)
 }
 
-func (r *Replica) scanVersionsIn(span damage.Span, visit func(token uint64, key []byte, h core.Head) error) error {
-	return r.withVersions(span.First, span.Last, func(prefix []byte) error {
+func (v *VersionIndex) scanVersionsIn(span damage.Span, visit func(token uint64, key []byte, h core.Head) error) error {
+	return v.withVersions(span.First, span.Last, func(prefix []byte) error {
 		lower, upper := span.Bounds(prefix)
-		return r.scanBetween(prefix, lower, upper, visit)
+		return v.store.scanBetween(prefix, lower, upper, visit)
 	})
 }

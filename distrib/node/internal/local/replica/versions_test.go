@@ -166,7 +166,7 @@ func TestWritesMatchModel(t *testing.T) {
 
 func TestVersionsNeedNoValue(t *testing.T) {
 	r := startUnindexed(t, storetest.NewMem(), 1)
-	require.NoError(t, r.LoadDigests(1<<20))
+	require.NoError(t, r.Digests.Load(1<<20))
 	_, err := r.put([]byte("expiring"), write{Value: distrib.Value{Data: []byte("v"), Expires: 1}})
 	require.NoError(t, errors.Join(err, r.overwrite([]byte("plain")), r.overwrite([]byte("orphan"))))
 	decide(t, r, "decided", ballot(1, 2), []byte("v"))
@@ -185,14 +185,14 @@ func TestVersionsNeedNoValue(t *testing.T) {
 		loadsNone(r.Keys(&core.KeysRequest{Last: math.MaxUint64, Content: content, Acceptor: core.AcceptorWanted, Limit: 9}))
 	}
 	loadsNone(mustStep(t, r, "decided", register.Request{Kind: register.Query, Ballot: ballot(1, 9), Digest: true}), nil)
-	loadsNone(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
+	loadsNone(r.Digests.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
 	loadsNone(nil, r.overwrite([]byte("plain")))
 	pace := func(int) error { return nil }
-	loadsNone(nil, r.UpdateDigests(pace))
-	loadsNone(nil, r.DropExpired(Drop{Now: 2, Pace: pace}))
-	loadsNone(r.MarkDead(2, pace, nil))
-	r.opts.IsOrphan = func(key []byte) bool { return string(key) == "orphan" }
-	loadsNone(r.DeleteOrphans(ring.Span{Last: math.MaxUint64}, pace))
+	loadsNone(nil, r.Digests.Update(pace))
+	loadsNone(nil, r.Reclaimer.DropExpired(Drop{Now: 2, Pace: pace}))
+	loadsNone(r.Reaper.MarkDead(2, pace, nil))
+	r.store.orphans = func(key []byte) bool { return string(key) == "orphan" }
+	loadsNone(r.Reclaimer.DeleteOrphans(ring.Span{Last: math.MaxUint64}, pace))
 	loadsNone(nil, r.DeleteRange(0, math.MaxUint64))
 }
 
@@ -204,12 +204,12 @@ func TestUndecodableEntryFallsBackToHead(t *testing.T) {
 	want, err := digest(key)(r)
 	require.NoError(t, err)
 
-	require.NoError(t, store.Apply([]core.Op{{Key: versionKey(r.headKey(key)), Value: []byte("garbage")}}, core.SyncLater))
+	require.NoError(t, store.Apply([]core.Op{{Key: versionKey(r.store.headKey(key)), Value: []byte("garbage")}}, core.SyncLater))
 	got, err := digest(key)(r)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 	require.NoError(t, r.overwrite(key))
-	_, found, err := r.readIndex(key)
+	_, found, err := r.Versions.readIndex(key)
 	require.NoError(t, err)
 	require.True(t, found, "a write replaces the entry")
 }

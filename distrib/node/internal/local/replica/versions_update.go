@@ -19,86 +19,87 @@ const indexPageKeys, indexPageBytes = 128, 1 << 20
 // versionEntryBytes is the typical size of an entry in the index of versions.
 const versionEntryBytes = 64
 
-// LoadVersions reads the state of the index of versions from s. The replica with core.DataPrefix
+// Load reads the state of the index of versions from s. The replica with core.DataPrefix
 // must call it before its first write, and again before a quarantine ends. No other replica may
 // call it.
-func (r *Replica) LoadVersions(s core.Store) error {
-	r.deleteMu.Lock()
-	defer r.deleteMu.Unlock()
+func (v *VersionIndex) Load(s core.Store) error {
+	v.locks.rangeMu.Lock()
+	defer v.locks.rangeMu.Unlock()
 	unindexed, hasIndex, err := damage.ReadUnindexed(s)
-	switch before := r.coverage.Load(); {
+	switch before := v.coverage.Load(); {
 	case err != nil:
 		return err
 	case before != nil:
-		r.coverage.Store(&coverage{unindexed, before.generation + 1})
+		v.coverage.Store(&coverage{unindexed, before.generation + 1})
 	case hasIndex:
-		r.coverage.Store(&coverage{unindexed: unindexed})
+		v.coverage.Store(&coverage{unindexed: unindexed})
 	}
 	return nil
 }
 
 // Unindexed returns the tokens for which reading a version also loads its value.
-func (r *Replica) Unindexed() damage.Tokens { return r.unindexedKeys().Tokens() }
+func (v *VersionIndex) Unindexed() damage.Tokens { return v.unindexedKeys().Tokens() }
 
-func (r *Replica) unindexedKeys() damage.Keys {
-	if c := r.coverage.Load(); c != nil {
+func (v *VersionIndex) unindexedKeys() damage.Keys {
+	if c := v.coverage.Load(); c != nil {
 		return c.unindexed
 	}
 	return damage.AllKeys()
 }
 
-// Recheck is like ForgetDigests, but also makes the tokens of those digests unindexed. Both are
-// then computed from the heads again. It does not access the store.
+// Recheck stops the use of the digests whose first token lies between first and last, inclusive,
+// and makes their tokens unindexed. Both are then computed from the heads again. It does not access
+// the store.
 func (r *Replica) Recheck(first, last uint64) {
-	r.deleteMu.Lock()
-	defer r.deleteMu.Unlock()
-	if n := r.digests.root.leafOf(first); n.first < first {
+	r.locks.rangeMu.Lock()
+	defer r.locks.rangeMu.Unlock()
+	if n := r.Digests.root.leafOf(first); n.first < first {
 		if n.last() >= last {
 			return
 		}
 		first = n.last() + 1
 	}
-	r.unindex(first, r.digests.root.leafOf(last).last())
-	r.ForgetDigests(first, last)
+	r.Versions.unindex(first, r.Digests.root.leafOf(last).last())
+	r.Digests.forgetRange(first, last)
 }
 
 // unindex makes a range unindexed in memory, and reports whether the replica has an index. The
-// caller must hold deleteMu.
-func (r *Replica) unindex(first, last uint64) (hasIndex bool) {
-	c := r.coverage.Load()
+// caller must hold rangeMu.
+func (v *VersionIndex) unindex(first, last uint64) (hasIndex bool) {
+	c := v.coverage.Load()
 	if c != nil {
-		r.coverage.Store(&coverage{c.unindexed.With(damage.Span{First: first, Last: last}), c.generation})
+		v.coverage.Store(&coverage{c.unindexed.With(damage.Span{First: first, Last: last}), c.generation})
 	}
 	return c != nil
 }
 
 // storeUnindexed writes the set of unindexed keys. It needs no fsync, because writes become durable
 // in order.
-func (r *Replica) storeUnindexed(unindexed damage.Keys) error {
-	return r.opts.Store.Apply(damage.UnindexedOps(unindexed), core.SyncLater)
+func (v *VersionIndex) storeUnindexed(unindexed damage.Keys) error {
+	return v.store.Apply(damage.UnindexedOps(unindexed), core.SyncLater)
 }
 
-// deleteVersions makes a range unindexed, and deletes its entries. The caller must hold deleteMu.
-func (r *Replica) deleteVersions(first, last uint64) error {
-	if !r.unindex(first, last) {
+// deleteRange makes a range unindexed, and deletes its entries. The caller must hold rangeMu.
+func (v *VersionIndex) deleteRange(first, last uint64) error {
+	if !v.unindex(first, last) {
 		return nil
 	}
-	if err := r.storeUnindexed(r.unindexedKeys()); err != nil {
+	if err := v.storeUnindexed(v.unindexedKeys()); err != nil {
 		return err
 	}
 	lower, upper := core.TokenBounds(versionPrefix, first, last)
-	return r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+	return v.store.DeleteRange(lower, upper, core.SyncLater)
 }
 
-// IndexVersions completes the index of versions, except for the tokens in lost. LoadVersions must
+// IndexVersions completes the index of versions, except for the tokens in lost. Versions.Load must
 // have succeeded. If a key cannot be decoded, IndexVersions skips its token, and returns that error
 // at the end.
 //
 // After each page, it calls pace with the share of the ring that the page has finished, and with
 // the bytes read. pace may block, and its error ends the call.
 func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, bytes int) error) error {
-	x := versionIndexer{Replica: r, skipped: lost.Keys()}
-	err := r.activateVersions()
+	x := versionIndexer{VersionIndex: r.Versions, skipped: lost.Keys(), pageBytes: min(cmp.Or(r.Digests.leafBytes, indexPageBytes), indexPageBytes)}
+	err := r.Versions.activate()
 	for err == nil && len(x.remaining()) > 0 {
 		var share float64
 		var read int
@@ -112,25 +113,26 @@ func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, byt
 	return nil
 }
 
-// activateVersions makes writes maintain the index, and waits for those that have skipped it.
-func (r *Replica) activateVersions() error {
-	r.deleteMu.Lock()
-	defer r.deleteMu.Unlock()
-	if r.coverage.Load() != nil {
+// activate makes writes maintain the index, and waits for those that have skipped it.
+func (v *VersionIndex) activate() error {
+	v.locks.rangeMu.Lock()
+	defer v.locks.rangeMu.Unlock()
+	if v.coverage.Load() != nil {
 		return nil
 	}
 	// The store may have to create a column family. That must not fail a client's write.
-	if err := r.storeUnindexed(r.unindexedKeys()); err != nil {
+	if err := v.storeUnindexed(v.unindexedKeys()); err != nil {
 		return err
 	}
-	r.coverage.Store(&coverage{unindexed: r.unindexedKeys()})
-	r.AwaitWrites()
+	v.coverage.Store(&coverage{unindexed: v.unindexedKeys()})
+	v.locks.awaitWrites()
 	return nil
 }
 
 // versionIndexer is the state of IndexVersions between its pages.
 type versionIndexer struct {
-	*Replica
+	*VersionIndex
+	pageBytes int64
 	skipped   damage.Keys // lost, or in the token of a key that cannot be decoded
 	malformed error       // of the first such key
 }
@@ -139,14 +141,14 @@ func (x *versionIndexer) remaining() damage.Keys { return x.unindexedKeys().With
 
 // indexPage corrects the entries of the next page, and marks its keys as indexed.
 func (x *versionIndexer) indexPage() (share float64, read int, err error) {
-	x.deleteMu.Lock()
-	defer x.deleteMu.Unlock()
+	x.locks.rangeMu.Lock()
+	defer x.locks.rangeMu.Unlock()
 	next := *x.coverage.Load()
 	remaining := x.remaining()
 	if len(remaining) == 0 {
 		return 0, 0, nil
 	}
-	end, read, err := x.correctPage(remaining[0])
+	end, read, err := x.correctPage(remaining[0], x.pageBytes)
 	if errors.Is(err, damage.ErrUndecodable) && end != nil {
 		token := ring.TokenOf(end).Hi
 		x.skipped = x.skipped.With(damage.Span{First: token, Last: token})
@@ -166,29 +168,28 @@ func (x *versionIndexer) indexPage() (share float64, read int, err error) {
 }
 
 // correctPage corrects the entries of the first page of span, and returns the end of that page.
-func (r *Replica) correctPage(span damage.Span) (end []byte, read int, err error) {
-	wrong, end, read, err := r.findWrongEntries(span)
+func (v *VersionIndex) correctPage(span damage.Span, maxBytes int64) (end []byte, read int, err error) {
+	wrong, end, read, err := v.findWrongEntries(span, maxBytes)
 	if err != nil {
 		return end, read, err
 	}
-	return end, read, r.correctEntries(wrong, r)
+	return end, read, v.correctEntries(wrong, v.store)
 }
 
 // findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
 // the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
 // If individual keys cause an error, end is the first of them.
-func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte, read int, err error) {
+func (v *VersionIndex) findWrongEntries(span damage.Span, maxBytes int64) (keys []string, end []byte, read int, err error) {
 	wrong := map[string][]byte{} // the entry that each key should have
 	b := &pageBuilder{q: span.Request(), page: core.Page{End: span.Through}}
-	maxBytes := min(cmp.Or(r.digests.leafBytes, indexPageBytes), indexPageBytes)
-	if err := r.scanPage(r.opts.Prefix, b, func(key, encoded []byte) error {
-		h, err := r.decodeHead(r.opts.Prefix, key, encoded)
+	if err := v.store.scanPage(v.store.prefix, b, func(key, encoded []byte) error {
+		h, err := v.store.decodeHead(v.store.prefix, key, encoded)
 		if err == nil && h.Register != nil {
-			_, err = r.decodeInline(key, &h)
+			_, err = v.store.decodeInline(key, &h)
 		}
 		registerBytes := 0
 		if err == nil {
-			registerBytes, err = r.setCovered(key, &h)
+			registerBytes, err = v.store.setCovered(key, &h)
 		}
 		if err == nil {
 			wrong[string(key)], err = appendVersions(nil, h, h.Lengths())
@@ -207,7 +208,7 @@ func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte,
 	}); err != nil {
 		return nil, end, read, err
 	}
-	err = r.scanPage(versionPrefix, b, func(key, entry []byte) error {
+	err = v.store.scanPage(versionPrefix, b, func(key, entry []byte) error {
 		if want := wrong[string(key)]; want != nil && bytes.Equal(want, entry) {
 			delete(wrong, string(key))
 			return nil
@@ -222,40 +223,40 @@ func (r *Replica) findWrongEntries(span damage.Span) (keys []string, end []byte,
 }
 
 // setCovered computes h.Covered from the stored register of key. It returns the bytes read.
-func (r *Replica) setCovered(key []byte, h *core.Head) (read int, err error) {
+func (rs *recordStore) setCovered(key []byte, h *core.Head) (read int, err error) {
 	if !h.HasRegister || h.Register != nil {
 		return 0, nil
 	}
 	k := keyState{head: *h}
-	k.register, _, err = r.readSeparate(key)
+	k.register, _, err = rs.readSeparate(key)
 	h.Covered = k.covered()
 	return k.register.Value.Size(), err
 }
 
 // correctEntries makes the entries of keys match their current heads. The separate registers come
-// from the given replica, which lets a Rewriter bypass the guard.
-func (r *Replica) correctEntries(keys []string, registers *Replica) error {
+// from the given store, which lets a Rewriter bypass the guard.
+func (v *VersionIndex) correctEntries(keys []string, registers *recordStore) error {
 	correct := func() error {
-		return r.forEachLockedGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {
+		return v.locks.forEachGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {
 			c := newBatch()
 			for _, i := range group {
 				key := []byte(keys[i])
-				h, err := r.readHead(key)
+				h, err := v.store.readHead(key)
 				if err == nil {
 					_, err = registers.setCovered(key, &h)
 				}
 				if err == nil {
-					err = c.putVersions(r.headKey(key), h, h.Lengths())
+					err = c.putVersions(v.store.headKey(key), h, h.Lengths())
 				}
 				if err != nil {
 					return fmt.Errorf("key %q: %w", keys[i], err)
 				}
 			}
-			return r.apply(c, core.SyncLater)
+			return c.applyDerived(v.store)
 		})
 	}
-	if r.opts.Bulk == nil || len(keys) == 0 {
+	if v.bulk == nil || len(keys) == 0 {
 		return correct()
 	}
-	return r.opts.Bulk(len(keys)*versionEntryBytes, correct)
+	return v.bulk(len(keys)*versionEntryBytes, correct)
 }

@@ -22,7 +22,7 @@ import (
 // indexed completes the index of versions of r, and returns r.
 func indexed(t require.TestingT, r *Replica) *Replica {
 	require.NoError(t, r.IndexVersions(nil, func(float64, int) error { return nil }))
-	require.Empty(t, r.Unindexed())
+	require.Empty(t, r.Versions.Unindexed())
 	return r
 }
 
@@ -55,7 +55,7 @@ func oldStore(t *testing.T) (mem *storetest.Mem, r *Replica, keys [][]byte) {
 func requireIndexMatches(t *testing.T, r *Replica) {
 	t.Helper()
 	heads := New(r.opts)
-	for _, span := range (damage.Tokens{{Last: math.MaxUint64}}).Without(r.Unindexed()) {
+	for _, span := range (damage.Tokens{{Last: math.MaxUint64}}).Without(r.Versions.Unindexed()) {
 		q := &core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListVersions, Limit: math.MaxInt}
 		want, err := heads.Keys(q)
 		require.NoError(t, err)
@@ -116,18 +116,18 @@ func TestUndecodableKeyAffectsOnlyItsToken(t *testing.T) {
 		token := ring.TokenOf(key).Hi
 		want = want.With(ring.Span{First: token, Last: token})
 	}
-	corrupt(keys[0], r.headKey)
-	corrupt(keys[len(keys)-1], r.headKey) // in a partition of several pages
+	corrupt(keys[0], r.store.headKey)
+	corrupt(keys[len(keys)-1], r.store.headKey) // in a partition of several pages
 	corrupt([]byte("register"), registerKey)
 	for range 2 {
 		require.ErrorContains(t, r.IndexVersions(nil, func(float64, int) error { return nil }), `key "`)
-		require.Equal(t, want, r.Unindexed())
+		require.Equal(t, want, r.Versions.Unindexed())
 		requireIndexMatches(t, r)
 	}
 
-	require.NoError(t, r.LoadDigests(16<<20))
-	require.Error(t, r.UpdateDigests(func(int) error { return nil }))
-	require.Equal(t, leafKnown, r.digests.root.leafOf(math.MaxUint64).state)
+	require.NoError(t, r.Digests.Load(16<<20))
+	require.Error(t, r.Digests.Update(func(int) error { return nil }))
+	require.Equal(t, leafKnown, r.Digests.root.leafOf(math.MaxUint64).state)
 }
 
 func TestRecheckFindsOfflineEdits(t *testing.T) {
@@ -143,8 +143,8 @@ func TestRecheckFindsOfflineEdits(t *testing.T) {
 // The steps of a periodic pass are usually smaller than a digest.
 func TestRecheckReadsEachValueOnce(t *testing.T) {
 	_, r, keys := oldStore(t)
-	require.NoError(t, r.LoadDigests(16<<20))
-	require.NoError(t, indexed(t, r).UpdateDigests(func(int) error { return nil }))
+	require.NoError(t, r.Digests.Load(16<<20))
+	require.NoError(t, indexed(t, r).Digests.Update(func(int) error { return nil }))
 	before := r.ValuesLoaded()
 	for _, step := range splitRange(0, math.MaxUint64, 300) {
 		r.Recheck(step.First, step.Last)
@@ -161,7 +161,7 @@ func TestMergeRestoresHeadOfEntry(t *testing.T) {
 	require.NoError(t, r.overwrite(key))
 	want, err := r.Read(key)
 	require.NoError(t, err)
-	require.NoError(t, mem.Apply([]core.Op{{Key: r.headKey(key), Delete: true}}, core.SyncLater))
+	require.NoError(t, mem.Apply([]core.Op{{Key: r.store.headKey(key), Delete: true}}, core.SyncLater))
 	_, err = r.Merge(key, want, core.SyncLater)
 	require.NoError(t, err)
 	got, err := r.Read(key)
@@ -188,7 +188,7 @@ func TestIndexOfOverwrittenRegister(t *testing.T) {
 	mem := storetest.NewMem()
 	r := startUnindexed(t, mem, 1)
 	guard := damage.NewGuard(lostRegisters{Mem: mem}, nil)
-	r.opts.Store = guard
+	r.store.Store = guard
 	key := []byte("k")
 	decide(t, r, "k", ballot(1, 2), []byte("v"))
 	require.NoError(t, r.overwrite(key))
@@ -207,7 +207,7 @@ func TestIndexOfOverwrittenRegister(t *testing.T) {
 	later.Promised = ballot(1, 9)
 	later.Accepted = later.Promised
 
-	require.NoError(t, guard.Quarantine(t.Context(), func() error { return r.LoadVersions(mem) }))
+	require.NoError(t, guard.Quarantine(t.Context(), func() error { return r.Versions.Load(mem) }))
 	requireBallot(ballot(1, 2))
 	_, err = r.Register(key)
 	require.ErrorIs(t, err, core.ErrDamaged)
@@ -241,21 +241,21 @@ func TestQuarantineDuringRead(t *testing.T) {
 	r := start(t, mem, 1)
 	key := []byte("k")
 	require.NoError(t, r.overwrite(key))
-	old, err := mem.Get(versionKey(r.headKey(key)))
+	old, err := mem.Get(versionKey(r.store.headKey(key)))
 	require.NoError(t, errors.Join(err, r.overwrite(key)))
 	want, err := r.Read(key)
 	require.NoError(t, err)
 	quarantine := func() {
-		ops := append(damage.UnindexedOps(damage.AllKeys()), core.Op{Key: versionKey(r.headKey(key)), Value: old})
-		require.NoError(t, errors.Join(mem.Apply(ops, core.SyncNow), r.LoadVersions(mem)))
+		ops := append(damage.UnindexedOps(damage.AllKeys()), core.Op{Key: versionKey(r.store.headKey(key)), Value: old})
+		require.NoError(t, errors.Join(mem.Apply(ops, core.SyncNow), r.Versions.Load(mem)))
 	}
 
-	r.opts.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
+	r.store.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
 	reply, err := r.Answer(&core.ReadRequest{Key: key, Digest: true})
 	require.NoError(t, err)
 	require.Equal(t, vclock.Dots(want), reply.Dots)
 
-	indexed(t, r).opts.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
+	indexed(t, r).store.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
 	_, err = r.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9})
 	require.ErrorIs(t, err, core.ErrDamaged)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -12,44 +13,57 @@ import (
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
-// store is like replace, but applies the operations.
-func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) error {
-	next.LastDot = r.lastDot(key, next.LastDot)
+// writer turns the new state of keys into batches, and applies them. Its callers must hold the
+// locks of those keys.
+type writer struct {
+	store    *recordStore
+	locks    *keyLocks
+	versions *VersionIndex
+	digests  *DigestTree
+	onChange func(key []byte)
+
+	size         atomic.Int64             // see Replica.SizeDelta
+	reservations [shards]reservationTable // indexed by key hash; a write stores the key's last dot
+}
+
+// storeRecord is like replace, but applies the operations.
+func (w *writer) storeRecord(key, head []byte, old, next core.Head, when core.Sync) error {
+	next.LastDot = w.lastDot(key, next.LastDot)
 	c := newBatch()
-	if err := r.replace(c, key, head, old, next); err != nil {
+	if err := w.replace(c, key, head, old, next); err != nil {
 		return err
 	}
-	if err := r.apply(c, when); err != nil {
+	if err := w.apply(c, when); err != nil {
 		return err
 	}
-	r.noteStored(key, next.Record, when)
+	w.noteStored(key, next.Record, when)
 	return nil
 }
 
 // noteStored updates the in-memory state after record has been stored. The caller must hold the
 // key's lock.
-func (r *Replica) noteStored(key []byte, record core.Record, when core.Sync) {
+func (w *writer) noteStored(key []byte, record core.Record, when core.Sync) {
 	if when != core.SyncNow && !mutants.Enabled(mutants.ReadUnsyncedWrite) { // a linearizable read may rely on the record
-		r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1
+		w.locks.markUnsynced(w.locks.stripeOf(key))
 	}
-	if table := r.reservationsOf(key); vclock.Covers(record, table.get(key).last) {
+	if table := w.reservationsOf(key); vclock.Covers(record, table.get(key).last) {
 		table.remove(key)
 	}
 }
 
 // applyUpdate is like update, but applies the operations with core.SyncLater.
-func (r *Replica) applyUpdate(key []byte, old, next keyState) error {
+func (w *writer) applyUpdate(key []byte, old, next keyState) error {
 	c := newBatch()
-	if err := r.update(c, key, old, next); err != nil {
+	if err := w.update(c, key, old, next); err != nil {
 		return err
 	}
-	return r.apply(c, core.SyncLater)
+	return w.apply(c, core.SyncLater)
 }
 
 // adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
 // must hold the key's lock.
-func (r *Replica) adopt(c *batch, key []byte, other *register.State) (changed bool, err error) {
-	k, err := r.load(key)
+func (w *writer) adopt(c *batch, key []byte, other *register.State) (changed bool, err error) {
+	k, err := w.store.load(key)
 	if err != nil {
 		return false, err
 	}
@@ -57,33 +71,33 @@ func (r *Replica) adopt(c *batch, key []byte, other *register.State) (changed bo
 		c.markInline(key)
 	}
 	next, changed := k.register.Adopt(other)
-	if !changed || r.isOrphan(key) {
+	if !changed || w.store.isOrphan(key) {
 		return false, nil
 	}
-	return true, r.update(c, key, k, keyState{k.head, next})
+	return true, w.update(c, key, k, keyState{k.head, next})
 }
 
 // replace adds the operations to c that replace the record old with next. It ignores the fields
 // Register and External of next, and Covered must be zero. The caller must hold the key's lock.
-func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) error {
+func (w *writer) replace(c *batch, key, head []byte, old, next core.Head) error {
 	if !old.HasRegister {
-		return r.putHead(c, key, head, old, next)
+		return w.putHead(c, key, head, old, next)
 	}
-	s, err := r.registerOf(key, &old)
+	s, err := w.store.registerOf(key, &old)
 	switch {
 	case errors.Is(err, core.ErrDamaged) && old.Register == nil: // the record does not depend on the register
-		return r.putHead(c, key, head, old, next)
+		return w.putHead(c, key, head, old, next)
 	case err != nil:
 		return err
 	}
-	return r.update(c, key, keyState{old, s}, keyState{next, s})
+	return w.update(c, key, keyState{old, s}, keyState{next, s})
 }
 
 // update is like replace, but also replaces the register. It adds no operation for a part that has
 // not changed.
-func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
-	head := r.headKey(key)
-	inline, err := r.canInline(key, &next)
+func (w *writer) update(c *batch, key []byte, old, next keyState) error {
+	head := w.store.headKey(key)
+	inline, err := w.store.canInline(key, &next)
 	if err != nil {
 		return err
 	}
@@ -98,8 +112,8 @@ func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
 	next.head.Covered = next.covered()
 	switch {
 	case !sameHead(&old.head, &next.head):
-		err = r.putHead(c, key, head, old.head, next.head)
-	case old.covered() != next.head.Covered && r.coverage.Load() != nil:
+		err = w.putHead(c, key, head, old.head, next.head)
+	case old.covered() != next.head.Covered && w.versions.coverage.Load() != nil:
 		entry := old.head
 		entry.Covered = next.head.Covered
 		err = c.putVersions(head, entry, entry.Lengths())
@@ -121,16 +135,16 @@ func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
 	if changed {
 		// Only a change of the register delays replies until the next sync. A learned record can be
 		// recovered from the registers.
-		c.unsynced = append(c.unsynced, r.stripeOf(key))
+		c.unsynced = append(c.unsynced, w.locks.stripeOf(key))
 	}
 	return nil
 }
 
 // putHead adds the operations to c that replace the head old with next, ignoring next.External.
 // Unlike replace, it does not move the register.
-func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) error {
+func (w *writer) putHead(c *batch, key, head []byte, old, next core.Head) error {
 	record := next.Record
-	if r.opts.OnChange != nil && !vclock.SameVersions(old.Record, record) {
+	if w.onChange != nil && !vclock.SameVersions(old.Record, record) {
 		c.changedKeys = append(c.changedKeys, key)
 	}
 	separate := map[vclock.Dot]int{} // sizes of the values already stored separately
@@ -169,9 +183,9 @@ func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) error
 	for _, n := range lengths {
 		c.sizeDelta += int64(len(head) + n)
 	}
-	c.moveDeadline(r.opts.Prefix, key, deadlineOfHead(&old), deadlineOfHead(&next))
-	r.noteReplace(c, key, head, &old, record, lengths)
-	if r.coverage.Load() == nil {
+	c.moveDeadline(w.store.prefix, key, deadlineOfHead(&old), deadlineOfHead(&next))
+	w.digests.noteReplace(c, key, head, &old, record, lengths)
+	if w.versions.coverage.Load() == nil {
 		return nil
 	}
 	return c.putVersions(head, next, lengths)
@@ -179,31 +193,31 @@ func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) error
 
 // apply writes the batch to the store, unless it is empty, and releases it. The caller must not use
 // c again, even after an error.
-func (r *Replica) apply(c *batch, when core.Sync) error {
+func (w *writer) apply(c *batch, when core.Sync) error {
 	var err error
 	if len(c.ops) > 0 {
-		err = r.applyWithDigests(c, when)
+		err = w.applyWithDigests(c, when)
 	}
 	for _, s := range c.unsynced {
-		s.needsSync = r.syncsStarted.Load() + 1
+		w.locks.markUnsynced(s)
 	}
 	if err == nil {
-		r.size.Add(c.sizeDelta)
+		w.size.Add(c.sizeDelta)
 		for _, key := range c.changedKeys {
-			r.opts.OnChange(key)
+			w.onChange(key)
 		}
 	}
-	for _, b := range c.bufs {
-		if cap(*b) <= maxPooledBuf {
-			bufPool.Put(b)
-		}
-	}
-	if cap(c.ops) <= maxPooledOps {
-		clear(c.ops)
-		clear(c.bufs)
-		clear(c.changedKeys)
-		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], changes: c.changes[:0], changedKeys: c.changedKeys[:0], unsynced: c.unsynced[:0]}
-		batchPool.Put(c)
-	}
+	c.release()
 	return err
+}
+
+// applyWithDigests writes the batch together with the leaves that it changes.
+func (w *writer) applyWithDigests(c *batch, when core.Sync) error {
+	if len(c.changes) == 0 {
+		return w.store.Apply(c.ops, when)
+	}
+	if err := w.digests.apply(c); err != nil {
+		return err
+	}
+	return w.store.sync(when)
 }

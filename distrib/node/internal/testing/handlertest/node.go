@@ -49,7 +49,7 @@ func Start(t testing.TB, opts replica.Options) *Node {
 		Name: fmt.Sprintf("n%d", opts.Node), Data: replica.New(opts), Hints: hints, Recovery: tracker, Clock: hlc.New(time.Now),
 		CanAcceptWrites: func() error { return nil },
 	}
-	require.NoError(t, n.Data.LoadVersions(opts.Store))
+	require.NoError(t, n.Data.Versions.Load(opts.Store))
 	if err := n.Data.IndexVersions(nil, func(float64, int) error { return nil }); !errors.Is(err, core.ErrDamaged) {
 		require.NoError(t, err)
 	}

@@ -10,7 +10,7 @@ import (
 
 // ringHashes returns the hashes with which a repair of the whole ring begins.
 func ringHashes(r *replica.Replica) []core.RangeHash {
-	return must(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
+	return must(r.Digests.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
 }
 
 // checkDigests checks that the digests in each node's memory and on its disk equal a scan.
@@ -29,8 +29,8 @@ func (w *world) checkDigests() {
 // checkStoredDigests checks that the digests on one of the node's disks match its records.
 func (n *node) checkStoredDigests(disk core.Store) {
 	restarted := n.replicaOn(disk)
-	mustNot(restarted.LoadDigests(n.w.digestLeafBytes))
-	if restarted.HasDigests() && !slices.Equal(ringHashes(n.replicaOn(disk)), ringHashes(restarted)) {
+	mustNot(restarted.Digests.Load(n.w.digestLeafBytes))
+	if restarted.Digests.Active() && !slices.Equal(ringHashes(n.replicaOn(disk)), ringHashes(restarted)) {
 		n.w.history.violation(n.w, "the stored digests of %s differ from its records", n.name())
 	}
 }

@@ -39,7 +39,7 @@ func (n *node) checkCrash(p *process, before *storetest.Mem) {
 	}
 	// The recheck continues after a failed step. Without digests, each start repeats all of it.
 	if p.Repairer != nil && !p.impaired && n.w.digestLeafBytes != 0 {
-		n.checkRecheck(p.Data.Unindexed().Without(unindexedOn(before)))
+		n.checkRecheck(p.Data.Versions.Unindexed().Without(unindexedOn(before)))
 	}
 }
 
@@ -118,7 +118,7 @@ func (n *node) checkDeadlines(disk *storetest.Mem) {
 	mustNot(rebuilt.DeleteRange(lower, upper, core.SyncLater))
 	for _, s := range []core.Store{disk, rebuilt} {
 		r := replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), ActorEpochs: &replica.ActorEpochs{}})
-		mustNot(r.BuildIndex(func(int) error { return nil }))
+		mustNot(r.Deadlines.Build(func(int) error { return nil }))
 	}
 	mustNot(rebuilt.Scan(lower, upper, func(key, _ []byte) error {
 		if _, err := disk.Get(key); err != nil {

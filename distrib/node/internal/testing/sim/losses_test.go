@@ -489,6 +489,6 @@ func TestRefusalForExpiredSiblings(t *testing.T) {
 // removeRecord durably erases the record of key, as a bug might. It reports whether there was one.
 func removeRecord(r *replica.Replica, key []byte) bool {
 	record := must(r.Read(key))
-	mustNot(errors.Join(r.RemovePage([]core.PageEntry{{Key: key, Record: record}}), r.Sync()))
+	mustNot(errors.Join(r.Copier.RemovePage([]core.PageEntry{{Key: key, Record: record}}), r.Sync()))
 	return len(record) > 0
 }

@@ -42,9 +42,9 @@ func (w *world) finalizeUpgrade() {
 // checkVersions checks that the index of versions on one of the node's disks matches its records.
 func (n *node) checkVersions(disk core.Store, lost damage.Tokens) {
 	plain, indexed := n.replicaOn(disk), n.replicaOn(disk)
-	mustNot(indexed.LoadVersions(disk))
+	mustNot(indexed.Versions.Load(disk))
 	all := damage.Tokens{{Last: math.MaxUint64}}
-	for _, span := range all.Without(indexed.Unindexed()).Without(lost) {
+	for _, span := range all.Without(indexed.Versions.Unindexed()).Without(lost) {
 		q := &core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListVersions, Acceptor: core.AcceptorWanted, Limit: math.MaxInt}
 		if !reflect.DeepEqual(must(plain.Keys(q)), must(indexed.Keys(q))) {
 			n.w.history.violation(n.w, "the index of versions of %s differs from its records", n.name())

@@ -267,7 +267,7 @@ func TestExchangeAccounting(t *testing.T) {
 		_, err := ns[1].Data.Merge(fmt.Appendf(nil, "k%d", i), w, core.SyncLater)
 		require.NoError(t, err)
 	}
-	hashes, err := ns[0].Data.RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
+	hashes, err := ns[0].Data.Digests.RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
 	require.NoError(t, err)
 	require.Greater(t, hashes[0].Bytes, int64(500*499*10))
 	var paced atomic.Int64
@@ -301,7 +301,7 @@ func TestRangeHashesCoverRange(t *testing.T) {
 		{First: maxToken - 3, Last: maxToken, Count: 3},
 		{First: 100, Last: 1 << 40, Count: 1000},
 	} {
-		hashes, err := n.Data.RangeHashes(&c)
+		hashes, err := n.Data.Digests.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
 		for _, p := range hashes {
@@ -317,7 +317,7 @@ func TestRangeHashesCoverRange(t *testing.T) {
 		{First: 0, Last: 1, Count: 0},
 		{First: 0, Last: 1, Count: core.MaxRangeHashes + 1},
 	} {
-		_, err := n.Data.RangeHashes(&bad)
+		_, err := n.Data.Digests.RangeHashes(&bad)
 		require.Error(t, err)
 	}
 }

@@ -57,7 +57,7 @@ func Prefetch(ctx context.Context, t core.Transport, ranges []SharedRange, o Opt
 // backfill is like copyPages, for plans whose receivers include the local node.
 func (x *exchange) backfill(ctx context.Context, plans ...copyPlan) (failed error) {
 	local := x.opts.Local
-	b := local.Data.NewBackfiller()
+	b := local.Data.Copier.NewBackfiller()
 	total := 0
 	store := func(ctx context.Context, node uint64, entries []core.PageEntry) error {
 		if node != local.Node {

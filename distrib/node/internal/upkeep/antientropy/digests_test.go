@@ -33,7 +33,7 @@ func TestExchangeAfterCrashScansLittle(t *testing.T) {
 	var scanned atomic.Int64
 	open := func(id uint64, s core.Store) *handlertest.Node {
 		r := startNode(t, id, scanCounter{s, &scanned})
-		require.NoError(t, r.Data.LoadDigests(leafBytes))
+		require.NoError(t, r.Data.Digests.Load(leafBytes))
 		return r
 	}
 	record := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, valueBytes)}}}
@@ -41,7 +41,7 @@ func TestExchangeAfterCrashScansLittle(t *testing.T) {
 	r := open(2, disk)
 	for i := range keys {
 		if i%(keys/4) == 0 {
-			require.NoError(t, r.Data.UpdateDigests(func(int) error { return nil }))
+			require.NoError(t, r.Data.Digests.Update(func(int) error { return nil }))
 		}
 		if i == keys-1 {
 			require.NoError(t, r.Data.Sync())

@@ -47,7 +47,7 @@ var errRunCopied = errors.New("the run of keys is copied")
 func (c RegisterCopier) Copy(ctx context.Context, node uint64, q core.KeysRequest) (bytes int, err error) {
 	q.Content = core.ListBallots
 	err = ListRegisters(ctx, c.Transport, node, q, c.Throttle, func(page []core.PageEntry) error {
-		missing, err := c.To.AdoptBallots(page)
+		missing, err := c.To.Copier.AdoptBallots(page)
 		if err != nil {
 			return err
 		}
@@ -79,7 +79,7 @@ func (c RegisterCopier) fetch(ctx context.Context, node uint64, q core.KeysReque
 	q.Content = core.ListRegisters
 	err = ListRegisters(ctx, c.Transport, node, q, c.Throttle, func(page []core.PageEntry) error {
 		bytes += core.PageBytes(page)
-		err := c.To.AdoptPage(page)
+		err := c.To.Copier.AdoptPage(page)
 		if err == nil && q.Compare(page[len(page)-1].Key, last) >= 0 {
 			return errRunCopied
 		}

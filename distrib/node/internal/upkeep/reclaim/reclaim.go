@@ -72,13 +72,13 @@ func (r *Reclaimer) DropExpired(ctx context.Context) error {
 	if r.Disk != nil {
 		drop.KeepSmall, drop.OnDrop = r.Disk.Full(), func(int) { r.Disk.OnDelete() }
 	}
-	return r.forEachReplica(func(data *replica.Replica) error { return data.DropExpired(drop) })
+	return r.forEachReplica(func(data *replica.Replica) error { return data.Reclaimer.DropExpired(drop) })
 }
 
 // BuildIndex completes the index in which DropExpired and reaping find their keys. That reads all
 // keys, but is needed only once for a store, and again after a corruption.
 func (r *Reclaimer) BuildIndex(ctx context.Context) error {
-	return r.Data.BuildIndex(r.Pacer.Pace(ctx))
+	return r.Data.Deadlines.Build(r.Pacer.Pace(ctx))
 }
 
 // progress is the state of DeleteOrphans. It is stored as JSON.
@@ -137,7 +137,7 @@ func (r *Reclaimer) DeleteOrphans(ctx context.Context) error {
 func (r *Reclaimer) deletePart(ctx context.Context, part uint64) (total int64, err error) {
 	first := part << (64 - partBits)
 	err = r.forEachReplica(func(data *replica.Replica) error {
-		freed, err := data.DeleteOrphans(ring.Span{First: first, Last: first | math.MaxUint64>>partBits}, r.Pacer.Pace(ctx))
+		freed, err := data.Reclaimer.DeleteOrphans(ring.Span{First: first, Last: first | math.MaxUint64>>partBits}, r.Pacer.Pace(ctx))
 		total += freed
 		return err
 	})

@@ -144,7 +144,7 @@ func (c *cluster) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashe
 	if n := c.nodes[to]; n != nil {
 		return n.RangeHashes(ctx, r)
 	}
-	return c.empty.RangeHashes(r)
+	return c.empty.Digests.RangeHashes(r)
 }
 
 func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {

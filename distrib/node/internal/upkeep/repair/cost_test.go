@@ -29,7 +29,7 @@ func mergeAll(t *testing.T, n *node, keys int, record core.Record) {
 	for i := range page {
 		page[i] = core.PageEntry{Key: fmt.Append(nil, i), Record: record}
 	}
-	_, err := n.Data.MergePage(page)
+	_, err := n.Data.Copier.MergePage(page)
 	require.NoError(t, err)
 }
 

@@ -25,7 +25,7 @@ const (
 
 // LoadDigests must be called before the first write to data. leafBytes is Options.DigestLeafBytes.
 func LoadDigests(data *replica.Replica, leafBytes int64) error {
-	return data.LoadDigests(cmp.Or(leafBytes, defaultDigestLeafBytes))
+	return data.Digests.Load(cmp.Or(leafBytes, defaultDigestLeafBytes))
 }
 
 // digestLoop keeps the index of versions and the stored digests complete until ctx is done. See
@@ -55,11 +55,11 @@ func (s *Repairer) updateDigests(ctx context.Context) error {
 	if !s.needsDigests() {
 		return nil
 	}
-	return s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx))
+	return s.opts.Data.Digests.Update(s.opts.Digests.Pace(ctx))
 }
 
 func (s *Repairer) needsDigests() bool {
-	return s.opts.Data.HasDigests() || s.opts.DigestLeafBytes != 0 || s.opts.Store.DiskBytes() > defaultDigestLeafBytes
+	return s.opts.Data.Digests.Active() || s.opts.DigestLeafBytes != 0 || s.opts.Store.DiskBytes() > defaultDigestLeafBytes
 }
 
 // recheckIfDue recomputes each digest and its versions once per RepairInterval, so that the
@@ -68,7 +68,7 @@ func (s *Repairer) needsDigests() bool {
 // Each call takes at most one step, because requests in the step's range load values. A node does
 // not make up for its downtime, because that would read much of the store after an outage.
 func (s *Repairer) recheckIfDue(ctx context.Context) error {
-	if s.opts.RepairInterval <= 0 || !s.opts.Data.HasDigests() {
+	if s.opts.RepairInterval <= 0 || !s.opts.Data.Digests.Active() {
 		return nil
 	}
 	steps := max(s.opts.RepairInterval/recheckInterval, minRecheckSteps)

@@ -52,7 +52,7 @@ func TestQuarantineDropsDigests(t *testing.T) {
 		_, err := running.Data.Merge(fmt.Append(nil, i), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}, core.SyncLater)
 		require.NoError(t, err)
 	}
-	require.NoError(t, running.Data.UpdateDigests(unpaced))
+	require.NoError(t, running.Data.Digests.Update(unpaced))
 	lower, upper := core.TokenBounds(core.DataPrefix(), 1<<60+1<<57, 1<<61)
 	require.NoError(t, store.DeleteRange(lower, upper, core.SyncNow))
 	store.ranges = []damage.KeyRange{{Lower: lower, Upper: upper}}
@@ -60,17 +60,17 @@ func TestQuarantineDropsDigests(t *testing.T) {
 	offline := open(&salvagedStore{store.Crash(0), store.ranges})
 	require.NoError(t, running.quarantine(t.Context()))
 	for _, s := range []*node{offline, running, open(&salvagedStore{Mem: store.Crash(0)})} {
-		require.ErrorIs(t, s.Data.UpdateDigests(unpaced), core.ErrDamaged)
+		require.ErrorIs(t, s.Data.Digests.Update(unpaced), core.ErrDamaged)
 		q := &core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}
-		_, err := s.Data.RangeHashes(q)
+		_, err := s.Data.Digests.RangeHashes(q)
 		require.ErrorIs(t, err, core.ErrDamaged)
 
 		lost := s.opts.Store.Lost().Records
 		require.NoError(t, s.Data.Rewriter(s.opts.Store.Unguarded(), core.SpaceData, lost).Rewrite(lost[0], nil, false))
-		require.NoError(t, errors.Join(s.opts.Store.SetLost(damage.Lost{}), s.Data.UpdateDigests(unpaced)))
-		want, err := replica.New(replica.Options{Store: s.opts.Store, Prefix: core.DataPrefix()}).RangeHashes(q)
+		require.NoError(t, errors.Join(s.opts.Store.SetLost(damage.Lost{}), s.Data.Digests.Update(unpaced)))
+		want, err := replica.New(replica.Options{Store: s.opts.Store, Prefix: core.DataPrefix()}).Digests.RangeHashes(q)
 		require.NoError(t, err)
-		got, err := s.Data.RangeHashes(q)
+		got, err := s.Data.Digests.RangeHashes(q)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
@@ -85,10 +85,10 @@ func TestSlowRecheckKeepsIndex(t *testing.T) {
 			_, err := s.Data.Merge(fmt.Append(nil, i), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}, core.SyncLater)
 			require.NoError(t, err)
 		}
-		require.NoError(t, errors.Join(s.indexVersions(t.Context()), s.Data.UpdateDigests(func(int) error { return nil })))
+		require.NoError(t, errors.Join(s.indexVersions(t.Context()), s.Data.Digests.Update(func(int) error { return nil })))
 		s.opts.RepairInterval = time.Hour
 		s.opts.Digests.Throttle = func(ctx context.Context, _ int) error {
-			require.Less(t, s.Data.Unindexed().Share(), 0.05)
+			require.Less(t, s.Data.Versions.Unindexed().Share(), 0.05)
 			time.Sleep(10 * time.Minute)
 			return ctx.Err()
 		}
@@ -111,7 +111,7 @@ func TestRecheckSurvivesCrashes(t *testing.T) {
 		for _, n := range []*node{s, c.start(2)} {
 			mergeAll(t, n, keys, versionOf(1))
 		}
-		require.NoError(t, errors.Join(s.Data.UpdateDigests(func(int) error { return nil }), s.restartRepairSchedule()))
+		require.NoError(t, errors.Join(s.Data.Digests.Update(func(int) error { return nil }), s.restartRepairSchedule()))
 		lower, upper := core.TokenBounds(core.DataPrefix(), 0, math.MaxUint64)
 		require.NoError(t, disk.DeleteRange(lower, upper, core.SyncNow))
 		for range minRecheckSteps + 1 {
@@ -136,12 +136,12 @@ func TestRecheckStepFinishesVersions(t *testing.T) {
 		s := c.start(1)
 		s.opts.RepairInterval = time.Hour
 		mergeAll(t, s, keys, versionOf(1))
-		require.NoError(t, s.Data.UpdateDigests(func(int) error { return nil }))
+		require.NoError(t, s.Data.Digests.Update(func(int) error { return nil }))
 		require.Equal(t, keys, c.valuesLoaded(func() {
 			for range minRecheckSteps + 1 {
 				time.Sleep(time.Hour)
 				require.NoError(t, s.recheckIfDue(t.Context()))
-				require.Empty(t, s.Data.Unindexed())
+				require.Empty(t, s.Data.Versions.Unindexed())
 			}
 		}))
 	})

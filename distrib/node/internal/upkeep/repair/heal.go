@@ -154,10 +154,10 @@ func (s *Repairer) markLost(ctx context.Context, distrust damage.Keys) error {
 	g := s.opts.Store
 	reload := func() error {
 		if !mutants.Enabled(mutants.KeepDigestsOfLostRecords) {
-			s.opts.Data.ForgetLostDigests()
+			s.opts.Data.Digests.ForgetLost()
 		}
 		lost := g.Lost()
-		if err := s.opts.Data.LoadVersions(g.Unguarded()); err != nil || !lost.Hints {
+		if err := s.opts.Data.Versions.Load(g.Unguarded()); err != nil || !lost.Hints {
 			return err
 		}
 		lost.Uncounted = true

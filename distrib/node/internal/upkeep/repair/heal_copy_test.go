@@ -37,7 +37,7 @@ func TestAcceptedLossKeepsReadableData(t *testing.T) {
 	head := core.HeadKey(core.DataPrefix(), ring.TokenOf(torn).Hi, torn)
 	require.NoError(t, second.opts.Store.Apply([]core.Op{{Key: core.ValueKey(head, dot), Delete: true}}, core.SyncLater))
 	state := register.AppendState(nil, &register.State{Promised: accepted, Accepted: accepted})
-	require.NoError(t, second.Data.AdoptPage([]core.PageEntry{{Key: lock, Register: state}}))
+	require.NoError(t, second.Data.Copier.AdoptPage([]core.PageEntry{{Key: lock, Register: state}}))
 	// The damage has removed the entry of one inline register, and uncovered an old one of another.
 	inline := map[string][]byte{"no entry": nil, "old entry": register.AppendState(nil, registerAt(1))}
 	for name, entry := range inline {

@@ -52,7 +52,7 @@ func TestHealingCost(t *testing.T) {
 		}
 		index := func(n *node) {
 			require.NoError(t, n.Data.IndexVersions(nil, func(float64, int) error { return nil }))
-			require.NoError(t, errors.Join(n.Data.UpdateDigests(unpaced), n.Data.BuildIndex(unpaced)))
+			require.NoError(t, errors.Join(n.Data.Digests.Update(unpaced), n.Data.Deadlines.Build(unpaced)))
 		}
 		c := newCluster(t, 3)
 		reads := map[core.Space]int{}
@@ -61,7 +61,7 @@ func TestHealingCost(t *testing.T) {
 		for id := range uint64(3) {
 			store = &meteredStore{salvagedStore{Mem: storetest.NewMem()}, reads}
 			n = c.startOn(id+1, store)
-			_, err := n.Data.MergePage(entries)
+			_, err := n.Data.Copier.MergePage(entries)
 			require.NoError(t, err)
 			index(n)
 		}
@@ -87,7 +87,7 @@ func TestHealingCost(t *testing.T) {
 			require.NoError(t, errors.Join(n.quarantine(t.Context()), n.countHints(), n.giveUpHintsAndMarkers()))
 			_, err := n.Data.Read(entries[999].Key)
 			require.NoError(t, err, name)
-			require.Equal(t, n.StorageHealth().Damaged, n.Data.BuildIndex(unpaced) != nil, "%s: reaping must wait for lost keys", name)
+			require.Equal(t, n.StorageHealth().Damaged, n.Data.Deadlines.Build(unpaced) != nil, "%s: reaping must wait for lost keys", name)
 			for _, space := range []core.Space{core.SpaceRegister, core.SpaceData} {
 				require.NoError(t, n.healSpace(t.Context(), rangeHealer{Repairer: n.Repairer, space: space, fenced: []uint64{1, 2}}))
 			}

@@ -209,9 +209,9 @@ func (s *Repairer) copyLocal(ctx context.Context, from *replica.Replica, q core.
 		switch {
 		case err != nil:
 		case q.Content == core.ListRegisters:
-			err = s.opts.Data.AdoptPage(entries)
+			err = s.opts.Data.Copier.AdoptPage(entries)
 		default:
-			_, err = s.opts.Data.MergePage(entries)
+			_, err = s.opts.Data.Copier.MergePage(entries)
 		}
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err

@@ -27,7 +27,7 @@ func registerAt(n uint64) *register.State {
 // learn stores s as the inline register of key.
 func (n *node) learn(t *testing.T, key []byte, s *register.State) {
 	_, err := n.Data.Merge(key, s.Value.Record, core.SyncLater)
-	require.NoError(t, errors.Join(err, n.Data.AdoptPage([]core.PageEntry{{Key: key, Register: register.AppendState(nil, s)}})))
+	require.NoError(t, errors.Join(err, n.Data.Copier.AdoptPage([]core.PageEntry{{Key: key, Register: register.AppendState(nil, s)}})))
 }
 
 // valueCounter counts the registers that are listed with their values.

@@ -16,7 +16,7 @@ const minReportedShare = 0.01
 func (s *Repairer) indexVersions(ctx context.Context) error {
 	damaged := s.opts.Store.Lost()
 	lost := damaged.Tokens()
-	work := s.opts.Data.Unindexed().Without(lost)
+	work := s.opts.Data.Versions.Unindexed().Without(lost)
 	if len(work) == 0 {
 		return nil
 	}

@@ -446,7 +446,7 @@ func TestLossAfterStream(t *testing.T) {
 		}
 		for id := uint64(1); id <= 3; id++ {
 			for i := range 50 {
-				require.NoError(t, c.node(id).Data.AdoptPage([]core.PageEntry{{Key: keyOf(i), Register: register.AppendState(nil, &state)}}))
+				require.NoError(t, c.node(id).Data.Copier.AdoptPage([]core.PageEntry{{Key: keyOf(i), Register: register.AppendState(nil, &state)}}))
 			}
 		}
 		c.setRebuilding(4)
@@ -475,7 +475,7 @@ func TestStreamWaitsForRebuildingSource(t *testing.T) {
 		time.Sleep(time.Minute)
 		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
 		state := register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot})
-		require.NoError(t, c.node(2).Data.AdoptPage([]core.PageEntry{{Key: keyOf(0), Register: state}}))
+		require.NoError(t, c.node(2).Data.Copier.AdoptPage([]core.PageEntry{{Key: keyOf(0), Register: state}}))
 		c.setRebuilding(0)
 		c.awaitChange()
 		page, err := c.node(4).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Content: core.ListRegisters})

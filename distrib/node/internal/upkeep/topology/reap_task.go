@@ -63,20 +63,20 @@ func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 	case s.doneEpoch == t.Epoch:
 	case stage == reapMark:
 		*s = reapProgress{}
-		s.dead, err = data.MarkDead(now.Add(-a.opts.ReapAfter).UnixMilli(), pace, a.registerUpdater(ctx))
+		s.dead, err = data.Reaper.MarkDead(now.Add(-a.opts.ReapAfter).UnixMilli(), pace, a.registerUpdater(ctx))
 	case s.doneEpoch != t.Epoch-1:
 		s.voidReason = "node restarted during the round"
 	case stage == reapShare:
 		err = a.shareTombstones(ctx)
 		s.hintsServed = a.opts.Hints.Counts()
 	case stage == reapSettle:
-		err = data.MarkRegisters(floor, pace)
+		err = data.Reaper.MarkRegisters(floor, pace)
 	case stage == reapDrain:
 		err = a.drain(ctx)
 	case stage == reapConfirm:
 		a.checkServedHints()
 	case stage == reapFence:
-		if err = a.visitMarked(ctx, func(k core.PageEntry) error { return data.CompareMark(k, floor) }); err == nil {
+		if err = a.visitMarked(ctx, func(k core.PageEntry) error { return data.Reaper.CompareMark(k, floor) }); err == nil {
 			err = data.Sync()
 		}
 	case stage == reapRemove:
@@ -174,7 +174,7 @@ func (a *reapAttempt) drain(ctx context.Context) error {
 			}
 		}
 	}
-	return a.visitMarked(ctx, a.opts.Replica.ShareMark)
+	return a.visitMarked(ctx, a.opts.Replica.Reaper.ShareMark)
 }
 
 // checkHints returns an error if this node has a hint for target with a key that the round may
@@ -243,7 +243,7 @@ func (a *reapAttempt) removeMarked(ctx context.Context) error {
 		_ = pace(len(key)) // Reap checks ctx
 		return a.place.canReap(ring.TokenOf(key), round.Skipped) || mutants.Enabled(mutants.ReapSkippedKeys)
 	}
-	return a.opts.Replica.Reap(ctx, round.Floor, allow, func(key []byte, record core.Record) {
+	return a.opts.Replica.Reaper.Reap(ctx, round.Floor, allow, func(key []byte, record core.Record) {
 		records++
 		a.opts.OnReap(key, record)
 	})

@@ -154,7 +154,7 @@ func TestReapingRaisesFloor(t *testing.T) {
 	l := newReapEnv(t)
 	at := register.Ballot{Epoch: 1, Time: 7, Node: 1, Incarnation: 1}
 	state := register.State{Promised: at, Accepted: at, Value: register.Value{Version: 41, EvictedUpTo: 7}}
-	err := l.opts.Replica.AdoptPage([]core.PageEntry{{Key: []byte("lock"), Register: register.AppendState(nil, &state)}})
+	err := l.opts.Replica.Copier.AdoptPage([]core.PageEntry{{Key: []byte("lock"), Register: register.AppendState(nil, &state)}})
 	require.NoError(t, err)
 	floor := func() ring.Floor {
 		view, release := l.View()

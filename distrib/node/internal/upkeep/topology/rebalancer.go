@@ -69,9 +69,9 @@ type Options struct {
 	// Time provides the time for reaping. The default trusts the system's clock.
 	Time *clockoffset.Monitor
 	// UpdateRegister, if set, makes the register of a key decide a value that includes the key's
-	// eventual writes. See replica.Replica.MarkDead.
+	// eventual writes. See replica.Reaper.MarkDead.
 	UpdateRegister func(ctx context.Context, key []byte) error
-	// OnReap, if set, is called with each reaped key. See replica.Replica.Reap.
+	// OnReap, if set, is called with each reaped key. See replica.Reaper.Reap.
 	OnReap     func(key []byte, record core.Record)
 	Placements *Placements     // optional
 	Scheduler  sched.Scheduler // optional
