@@ -9,12 +9,13 @@ import (
 
 // batch is a set of store operations that are applied atomically.
 type batch struct {
-	ops         []core.Op
-	sizeDelta   int64
-	bufs        []*[]byte // buffers from bufPool that ops refer to
-	changes     []digestChange
-	changedKeys [][]byte  // for Options.OnChange
-	unsynced    []*stripe // the locked stripes whose replies must wait for the next sync
+	ops           []core.Op
+	sizeDelta     int64
+	bufs          []*[]byte // buffers from bufPool that ops refer to
+	digestChanges []digestChange
+	changedKeys   [][]byte  // for Options.OnChange
+	unsynced      []*stripe // the locked stripes whose replies must wait for the next sync
+	change        change    // the latest argument of writer.add
 }
 
 // batchPool holds batches for reuse. Batches with room for more than maxPooledOps operations are
@@ -42,7 +43,10 @@ func (c *batch) release() {
 		clear(c.ops)
 		clear(c.bufs)
 		clear(c.changedKeys)
-		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], changes: c.changes[:0], changedKeys: c.changedKeys[:0], unsynced: c.unsynced[:0]}
+		*c = batch{
+			ops: c.ops[:0], bufs: c.bufs[:0], digestChanges: c.digestChanges[:0], changedKeys: c.changedKeys[:0], unsynced: c.unsynced[:0],
+			change: change{lengths: c.change.lengths},
+		}
 		batchPool.Put(c)
 	}
 }

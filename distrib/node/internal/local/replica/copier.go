@@ -57,7 +57,6 @@ func (cp *Copier) updateRecords(
 		var needed, stored []core.PageEntry
 		for _, i := range group {
 			key := entries[i].Key
-			head := cp.store.headKey(key)
 			h, err := cp.headForUpdate(&entries[i], update)
 			if err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
@@ -66,7 +65,7 @@ func (cp *Copier) updateRecords(
 			if !ok {
 				continue
 			}
-			if err := cp.writer.replace(c, key, head, h, next); err != nil {
+			if err := cp.writer.replace(c, key, h, next); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
 			needed = append(needed, entries[i])

@@ -100,6 +100,18 @@ func (d deadline) storeKey(prefix, key []byte) []byte {
 	return append(binary.BigEndian.AppendUint64(b, uint64(d.millis)), key...)
 }
 
+// derive moves the entries of the record and of the register. It stores an entry again even if its
+// deadline is unchanged; see indexRange.
+func (x *DeadlineIndex) derive(c *batch, ch *change) error {
+	if ch.writesHead {
+		c.moveDeadline(x.store.prefix, ch.key, deadlineOfHead(&ch.old.head), deadlineOfHead(&ch.next.head))
+	}
+	if ch.writesRegister {
+		c.moveDeadline(core.RegisterPrefix(), ch.key, deadlineOfRegister(&ch.old.register), deadlineOfRegister(&ch.next.register))
+	}
+	return nil
+}
+
 // moveDeadline adds the operations that move a key's entry.
 func (c *batch) moveDeadline(prefix, key []byte, old, next deadline) {
 	if old.queue != 0 && old != next {
@@ -271,7 +283,7 @@ func (x *DeadlineIndex) buildIndex(pace func(bytes int) error) (build []byte, er
 
 // indexRange stores the entries for a token range. It takes no locks, because a concurrent write
 // stores its own entry, and at worst makes one of these stale. A register that moves between the
-// two scans may be missed, so update stores its entry again.
+// two scans may be missed, so derive stores its entry again.
 func (x *DeadlineIndex) indexRange(first, last uint64, pace func(bytes int) error) error {
 	add := func(prefix, key []byte, d deadline, bytes int) error {
 		c := newBatch()

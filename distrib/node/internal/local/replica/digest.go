@@ -211,30 +211,32 @@ type digestChange struct {
 	delta rangeDigest
 }
 
-// noteReplace adds the replacement of old by record to the changes of c. lengths has the length of
-// each value of record. A batch must replace a key at most once.
-func (t *DigestTree) noteReplace(c *batch, key, head []byte, old *core.Head, record core.Record, lengths []int) {
-	if !t.Active() {
-		return
+// derive notes the difference between the two records, which apply adds to their leaf. A batch must
+// change a key at most once.
+func (t *DigestTree) derive(c *batch, ch *change) error {
+	if !ch.writesHead || !t.Active() {
+		return nil
 	}
 	n := 0
-	for _, length := range lengths {
+	for _, length := range ch.lengths {
 		n += length
 	}
-	token := binary.BigEndian.Uint64(head[len(t.store.prefix):])
-	c.changes = append(c.changes, digestChange{token, digestOf(key, record, n).minus(digestOfHead(key, old))})
+	token := binary.BigEndian.Uint64(ch.headKey[len(t.store.prefix):])
+	delta := digestOf(ch.key, ch.next.head.Record, n).minus(digestOfHead(ch.key, &ch.old.head))
+	c.digestChanges = append(c.digestChanges, digestChange{token, delta})
+	return nil
 }
 
 // apply writes c together with the leaves that it changes, with core.SyncLater.
 func (t *DigestTree) apply(c *batch) error {
-	slices.SortFunc(c.changes, func(a, b digestChange) int { return cmp.Compare(a.token, b.token) })
+	slices.SortFunc(c.digestChanges, func(a, b digestChange) int { return cmp.Compare(a.token, b.token) })
 	leaves := make([]*digestNode, 0, 8)
-	for _, change := range c.changes {
-		if len(leaves) == 0 || change.token > leaves[len(leaves)-1].last() {
-			leaves = append(leaves, t.lock(change.token))
+	for _, d := range c.digestChanges {
+		if len(leaves) == 0 || d.token > leaves[len(leaves)-1].last() {
+			leaves = append(leaves, t.lock(d.token))
 		}
 		n := leaves[len(leaves)-1]
-		n.sum = n.sum.plus(change.delta)
+		n.sum = n.sum.plus(d.delta)
 	}
 	for _, n := range leaves {
 		if n.stored {

@@ -214,11 +214,10 @@ func (r *Reaper) withMarked(theirs core.PageEntry, update func(m marker, own *ke
 	if err != nil || other.Accepted == own.register.Accepted {
 		return err
 	}
-	c := newBatch()
-	if _, err := r.writer.adopt(c, key, &other); err != nil {
+	return r.writer.write(func(c *batch) error {
+		_, err := r.writer.adopt(c, key, &other)
 		return err
-	}
-	return r.writer.apply(c, core.SyncLater)
+	})
 }
 
 // Reap removes the marked keys that allow selects, that have no veto, and whose register is still

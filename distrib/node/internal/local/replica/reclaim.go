@@ -43,27 +43,24 @@ func (r *Reclaimer) DropExpired(d Drop) error {
 	for _, prefix := range r.store.prefixes() {
 		if err := r.deadlines.scanDue(prefix, queueExpiring, d.Now, func(page []dueKey) error {
 			bytes, changed := 0, 0
-			err := r.locks.forEachGroup(len(page), func(i int) []byte { return page[i].key }, func(group []int) error {
-				c := newBatch()
-				for _, i := range group {
-					k := page[i] // a copy, so that the page does not keep the values
-					current, err := r.deadlines.loadDue(c, prefix, &k)
-					if err != nil && !errors.Is(err, core.ErrDamaged) {
-						return err
-					}
-					bytes += k.bytes
-					if !current || (d.KeepSmall && k.isSmall()) {
-						continue
-					}
-					next := k.keyState
-					next.head.Record = withoutExpired(k.head.Record, d.Now)
-					next.register.Value.Record = withoutExpired(k.register.Value.Record, d.Now)
-					if err := r.writer.update(c, k.key, k.keyState, next); err != nil {
-						return err
-					}
-					changed++
+			err := r.writer.writeEach(len(page), func(i int) []byte { return page[i].key }, func(c *batch, i int) error {
+				k := page[i] // a copy, so that the page does not keep the values
+				current, err := r.deadlines.loadDue(c, prefix, &k)
+				if err != nil && !errors.Is(err, core.ErrDamaged) {
+					return err
 				}
-				return r.writer.apply(c, core.SyncLater)
+				bytes += k.bytes
+				if !current || (d.KeepSmall && k.isSmall()) {
+					return nil
+				}
+				next := k.keyState
+				next.head.Record = withoutExpired(k.head.Record, d.Now)
+				next.register.Value.Record = withoutExpired(k.register.Value.Record, d.Now)
+				if err := r.writer.update(c, k.key, k.keyState, next); err != nil {
+					return err
+				}
+				changed++
+				return nil
 			})
 			if changed > 0 && d.OnDrop != nil {
 				d.OnDrop(changed)
@@ -135,24 +132,21 @@ func (r *Reclaimer) deleteOrphansUnder(prefix []byte, span ring.Span, pace func(
 
 // deleteKeys deletes the records and the registers of the entries' keys, and adds to freed.
 func (r *Reclaimer) deleteKeys(entries []core.PageEntry, freed *int64) error {
-	return r.locks.forEachGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
-		c := newBatch()
-		for _, i := range group {
-			key := entries[i].Key
-			var k keyState
-			var err error
-			k.head, err = r.versions.headForWrite(key, func(core.Record) bool { return true })
-			if err == nil && len(r.store.prefixes()) > 1 {
-				k.register, err = r.store.registerOf(key, &k.head)
-			}
-			if err == nil {
-				err = r.writer.update(c, key, k, keyState{})
-			}
-			if err != nil {
-				return err
-			}
-			*freed += k.head.Bytes(len(key))
+	return r.writer.writeEach(len(entries), func(i int) []byte { return entries[i].Key }, func(c *batch, i int) error {
+		key := entries[i].Key
+		var k keyState
+		var err error
+		k.head, err = r.versions.headForWrite(key, func(core.Record) bool { return true })
+		if err == nil && len(r.store.prefixes()) > 1 {
+			k.register, err = r.store.registerOf(key, &k.head)
 		}
-		return r.writer.apply(c, core.SyncLater)
+		if err == nil {
+			err = r.writer.update(c, key, k, keyState{})
+		}
+		if err != nil {
+			return err
+		}
+		*freed += k.head.Bytes(len(key))
+		return nil
 	})
 }

@@ -93,37 +93,24 @@ func externalBytes(h *core.Head, some core.Record) (n int) {
 // the registers hold the values durably. It returns the indexes in list of the values that this
 // node may lack.
 func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
-	err = r.locks.forEachGroup(len(list), func(i int) []byte { return list[i].Key }, func(group []int) error {
-		late, err := r.learnLocked(list, group)
-		lagging = append(lagging, late...)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	slices.Sort(lagging)
-	return lagging, nil
-}
-
-// learnLocked handles the decisions at the given indexes. The caller must hold their keys' locks.
-func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging []int, err error) {
-	c := newBatch()
-	for _, at := range indexes {
-		d := &list[at]
+	err = r.writer.writeEach(len(list), func(i int) []byte { return list[i].Key }, func(c *batch, i int) error {
+		d := &list[i]
 		if r.store.isOrphan(d.Key) {
-			continue
+			return nil
 		}
 		isLagging, err := r.learn(c, d)
 		if err != nil {
-			return nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
+			return fmt.Errorf("key %q: %w", d.Key, err)
 		}
 		if isLagging {
-			lagging = append(lagging, at)
+			lagging = append(lagging, i)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("learn %d decided values: %w", len(list), err)
 	}
-	if err := r.writer.apply(c, core.SyncLater); err != nil {
-		return nil, fmt.Errorf("store %d decided values: %w", len(indexes), err)
-	}
+	slices.Sort(lagging)
 	return lagging, nil
 }
 

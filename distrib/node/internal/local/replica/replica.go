@@ -129,7 +129,7 @@ func New(opts Options) *Replica {
 	r.Versions = &VersionIndex{store: store, locks: locks, bulk: opts.Bulk}
 	r.Digests = &DigestTree{store: store, locks: locks, versions: r.Versions, root: digestNode{shift: rootShift}}
 	r.Deadlines = &DeadlineIndex{store: store, locks: locks, versions: r.Versions, epochs: opts.ActorEpochs}
-	r.writer = &writer{store: store, locks: locks, versions: r.Versions, digests: r.Digests, onChange: opts.OnChange}
+	r.writer = &writer{store: store, locks: locks, derived: []derivedData{r.Deadlines, r.Digests, r.Versions}, digests: r.Digests, onChange: opts.OnChange}
 	r.Copier = &Copier{
 		store: store, locks: locks, versions: r.Versions, digests: r.Digests, writer: r.writer, bulk: opts.Bulk, backfillBytes: opts.BackfillBytes,
 	}
@@ -185,7 +185,6 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result M
 	if r.store.isOrphan(key) {
 		return result, errNamespaceDropped
 	}
-	head := r.store.headKey(key)
 	h, err := r.Versions.headForMerge(key, other)
 	if err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
@@ -194,7 +193,7 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result M
 	if vclock.SameVersions(h.Record, record) {
 		return MergeResult{Siblings: core.CountSiblings(record)}, r.store.sync(sync)
 	}
-	if err := r.writer.storeRecord(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
+	if err := r.writer.storeRecord(key, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
 	return MergeResult{Changed: true, Siblings: core.CountSiblings(record)}, nil

@@ -95,7 +95,7 @@ func (r *Replica) evictReservation(t *reservationTable, key []byte) error {
 	defer r.locks.lock(key).Unlock()
 	h, err := r.store.readHead(key)
 	if err == nil && (len(h.Record) > 0 || h.HasRegister) {
-		err = r.writer.storeRecord(key, r.store.headKey(key), h, h, core.SyncLater)
+		err = r.writer.storeRecord(key, h, h, core.SyncLater)
 	}
 	if err == nil {
 		t.remove(key)

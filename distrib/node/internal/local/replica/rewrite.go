@@ -127,11 +127,7 @@ func (x *Rewriter) keepRecords(span damage.Span) error {
 		case err != nil || (h.LastDot == vclock.Dot{} && !h.HasRegister && h.Register == nil):
 			return err
 		}
-		c := newBatch()
-		if err := x.raw.writer.putHead(c, key, x.raw.store.headKey(key), h, next); err != nil {
-			return err
-		}
-		return x.raw.writer.apply(c, core.SyncLater)
+		return x.raw.writer.write(func(c *batch) error { return x.raw.writer.replaceHead(c, key, h, next) })
 	})
 }
 
@@ -203,9 +199,7 @@ func (x *Rewriter) adopt(c *batch, key []byte, other *register.State) error {
 	if err != nil || !changed || x.raw.store.isOrphan(key) {
 		return err
 	}
-	c.putSeparate(key, &next)
-	c.moveDeadline(core.RegisterPrefix(), key, deadlineOfRegister(&own), deadlineOfRegister(&next))
-	return nil
+	return x.raw.writer.add(c, change{key: key, old: keyState{register: own}, next: keyState{register: next}, writesRegister: true})
 }
 
 // markRegisters sets core.Head.HasRegister for the keys of span that have a register. When it
@@ -229,9 +223,6 @@ func (r *Replica) markRegister(key []byte) error {
 	if err != nil || h.HasRegister {
 		return err
 	}
-	c := newBatch()
-	if err := r.writer.putHead(c, key, r.store.headKey(key), h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
-		return err
-	}
-	return r.writer.apply(c, core.SyncLater)
+	next := core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}
+	return r.writer.write(func(c *batch) error { return r.writer.replaceHead(c, key, h, next) })
 }

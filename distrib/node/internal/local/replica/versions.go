@@ -79,6 +79,20 @@ func appendVersions(dst []byte, h core.Head, lengths []int) ([]byte, error) {
 	return core.AppendVersions(dst, &h, lengths), nil
 }
 
+// derive rewrites the key's entry if the head or the covered ballot changes.
+func (v *VersionIndex) derive(c *batch, ch *change) error {
+	switch {
+	case v.coverage.Load() == nil:
+	case ch.writesHead:
+		return c.putVersions(ch.headKey, ch.next.head, ch.lengths)
+	case ch.old.covered() != ch.next.head.Covered:
+		entry := ch.old.head
+		entry.Covered = ch.next.head.Covered
+		return c.putVersions(ch.headKey, entry, entry.Lengths())
+	}
+	return nil
+}
+
 // putVersions adds the operation that makes the entry of a head match h.
 func (c *batch) putVersions(head []byte, h core.Head, lengths []int) (err error) {
 	if len(h.Record) == 0 && !h.HasRegister {

@@ -13,13 +13,40 @@ import (
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
+// Overview of a write
+//
+//  1. Lock: the caller takes the key's lock in keyLocks.
+//  2. Load: it reads the key's state, from the index of versions if it needs no value.
+//  3. Decide: a pure function of package vclock or register returns the next state.
+//  4. Derive: the writer adds the record and the register to a batch. Then each kind of derived
+//     data adds its own consequences of that change.
+//  5. Apply: the writer stores the batch atomically, so a crash keeps all of a change or none.
+
+// change is the transition of one key from one state to the next.
+type change struct {
+	key       []byte
+	old, next keyState
+	// A part of the states may be zero if the batch does not write it.
+	writesHead, writesRegister bool
+
+	headKey []byte // set by writer.add
+	lengths []int  // of the values of the next record; set by writer.add if writesHead is set
+}
+
+// derivedData is data that can be computed from the records and the registers.
+type derivedData interface {
+	// derive adds to c what keeps the data consistent with ch. It must not access the store, and
+	// must not modify or retain ch.
+	derive(c *batch, ch *change) error
+}
+
 // writer turns the new state of keys into batches, and applies them. Its callers must hold the
 // locks of those keys.
 type writer struct {
 	store    *recordStore
 	locks    *keyLocks
-	versions *VersionIndex
-	digests  *DigestTree
+	derived  []derivedData
+	digests  *DigestTree // also in derived; its leaves must be locked while a batch is applied
 	onChange func(key []byte)
 
 	size         atomic.Int64             // see Replica.SizeDelta
@@ -27,10 +54,10 @@ type writer struct {
 }
 
 // storeRecord is like replace, but applies the operations.
-func (w *writer) storeRecord(key, head []byte, old, next core.Head, when core.Sync) error {
+func (w *writer) storeRecord(key []byte, old, next core.Head, when core.Sync) error {
 	next.LastDot = w.lastDot(key, next.LastDot)
 	c := newBatch()
-	if err := w.replace(c, key, head, old, next); err != nil {
+	if err := w.replace(c, key, old, next); err != nil {
 		return err
 	}
 	if err := w.apply(c, when); err != nil {
@@ -51,13 +78,31 @@ func (w *writer) noteStored(key []byte, record core.Record, when core.Sync) {
 	}
 }
 
-// applyUpdate is like update, but applies the operations with core.SyncLater.
-func (w *writer) applyUpdate(key []byte, old, next keyState) error {
+// write applies the operations that fill adds to a new batch, with core.SyncLater.
+func (w *writer) write(fill func(c *batch) error) error {
 	c := newBatch()
-	if err := w.update(c, key, old, next); err != nil {
+	if err := fill(c); err != nil {
 		return err
 	}
 	return w.apply(c, core.SyncLater)
+}
+
+// writeEach is like write for n keys, whose locks it takes itself. It calls fill with the index of
+// each key, and applies few batches. It stops at the first error.
+func (w *writer) writeEach(n int, keyAt func(int) []byte, fill func(c *batch, i int) error) error {
+	return w.locks.forEachGroup(n, keyAt, func(group []int) error {
+		return w.write(func(c *batch) (err error) {
+			for i := 0; i < len(group) && err == nil; i++ {
+				err = fill(c, group[i])
+			}
+			return err
+		})
+	})
+}
+
+// applyUpdate is like update, but applies the operations with core.SyncLater.
+func (w *writer) applyUpdate(key []byte, old, next keyState) error {
+	return w.write(func(c *batch) error { return w.update(c, key, old, next) })
 }
 
 // adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
@@ -79,14 +124,14 @@ func (w *writer) adopt(c *batch, key []byte, other *register.State) (changed boo
 
 // replace adds the operations to c that replace the record old with next. It ignores the fields
 // Register and External of next, and Covered must be zero. The caller must hold the key's lock.
-func (w *writer) replace(c *batch, key, head []byte, old, next core.Head) error {
+func (w *writer) replace(c *batch, key []byte, old, next core.Head) error {
 	if !old.HasRegister {
-		return w.putHead(c, key, head, old, next)
+		return w.replaceHead(c, key, old, next)
 	}
 	s, err := w.store.registerOf(key, &old)
 	switch {
 	case errors.Is(err, core.ErrDamaged) && old.Register == nil: // the record does not depend on the register
-		return w.putHead(c, key, head, old, next)
+		return w.replaceHead(c, key, old, next)
 	case err != nil:
 		return err
 	}
@@ -96,7 +141,6 @@ func (w *writer) replace(c *batch, key, head []byte, old, next core.Head) error 
 // update is like replace, but also replaces the register. It adds no operation for a part that has
 // not changed.
 func (w *writer) update(c *batch, key []byte, old, next keyState) error {
-	head := w.store.headKey(key)
 	inline, err := w.store.canInline(key, &next)
 	if err != nil {
 		return err
@@ -110,85 +154,88 @@ func (w *writer) update(c *batch, key []byte, old, next keyState) error {
 		next.head.Register = register.AppendState(nil, &withoutRecord)
 	}
 	next.head.Covered = next.covered()
-	switch {
-	case !sameHead(&old.head, &next.head):
-		err = w.putHead(c, key, head, old.head, next.head)
-	case old.covered() != next.head.Covered && w.versions.coverage.Load() != nil:
-		entry := old.head
-		entry.Covered = next.head.Covered
-		err = c.putVersions(head, entry, entry.Lengths())
-	}
-	if err != nil {
-		return err
-	}
 
 	changed, wasInline := !sameRegister(&old.register, &next.register), old.head.Register != nil
-	switch {
-	case inline && !wasInline:
-		c.markInline(key)
-	case !inline && (changed || wasInline):
-		c.putSeparate(key, &next.register)
-	}
-	if changed || inline != wasInline {
-		c.moveDeadline(core.RegisterPrefix(), key, deadlineOfRegister(&old.register), deadlineOfRegister(&next.register))
-	}
 	if changed {
 		// Only a change of the register delays replies until the next sync. A learned record can be
 		// recovered from the registers.
 		c.unsynced = append(c.unsynced, w.locks.stripeOf(key))
 	}
+	return w.add(c, change{
+		key: key, old: old, next: next, writesHead: !sameHead(&old.head, &next.head), writesRegister: changed || inline != wasInline,
+	})
+}
+
+// replaceHead is like replace, but does not move the register.
+func (w *writer) replaceHead(c *batch, key []byte, old, next core.Head) error {
+	return w.add(c, change{key: key, old: keyState{head: old}, next: keyState{head: next}, writesHead: true})
+}
+
+// add adds the head, the register's entry and the derived data of a change to c.
+func (w *writer) add(c *batch, ch change) error {
+	ch.headKey = w.store.headKey(ch.key)
+	ch.lengths = c.change.lengths[:0]
+	c.change = ch // &ch would escape through the interface, and cost an allocation
+	if ch.writesHead {
+		if err := w.putHead(c, &c.change); err != nil {
+			return err
+		}
+	}
+	switch {
+	case !ch.writesRegister:
+	case ch.next.head.Register == nil:
+		c.putSeparate(ch.key, &ch.next.register)
+	case ch.old.head.Register == nil:
+		c.markInline(ch.key)
+	}
+	for _, d := range w.derived {
+		if err := d.derive(c, &c.change); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// putHead adds the operations to c that replace the head old with next, ignoring next.External.
-// Unlike replace, it does not move the register.
-func (w *writer) putHead(c *batch, key, head []byte, old, next core.Head) error {
-	record := next.Record
-	if w.onChange != nil && !vclock.SameVersions(old.Record, record) {
-		c.changedKeys = append(c.changedKeys, key)
+// putHead adds the operations to c that replace the old head and its separately stored values, and
+// sets ch.lengths. It ignores the field External of the next head.
+func (w *writer) putHead(c *batch, ch *change) error {
+	old, next := &ch.old.head, &ch.next.head
+	if w.onChange != nil && !vclock.SameVersions(old.Record, next.Record) {
+		c.changedKeys = append(c.changedKeys, ch.key)
 	}
 	separate := map[vclock.Dot]int{} // sizes of the values already stored separately
 	for _, m := range old.External {
 		switch dot := old.Record[m.Sibling].Dot; {
 		case m.Bytes > core.MaxInlineBytes:
 			separate[dot] = m.Bytes
-		case slices.ContainsFunc(record, func(s distrib.Sibling) bool { return s.Dot == dot && !s.Value.Dropped }):
+		case slices.ContainsFunc(next.Record, func(s distrib.Sibling) bool { return s.Dot == dot && !s.Value.Dropped }):
 			return fmt.Errorf("internal error: the write keeps version %s, but has not loaded its value", dot)
 		}
 	}
-	c.sizeDelta -= old.Bytes(len(head))
-	lengths := make([]int, len(record))
-	for i := range record {
-		s := &record[i]
-		n, there := separate[s.Dot]
-		if there && !s.Value.Dropped {
-			lengths[i] = n
+	c.sizeDelta -= old.Bytes(len(ch.headKey))
+	for i := range next.Record {
+		s := &next.Record[i]
+		n := len(s.Value.Data)
+		if stored, there := separate[s.Dot]; there && !s.Value.Dropped {
+			n = stored
 			delete(separate, s.Dot)
-			continue
+		} else if n > core.MaxInlineBytes {
+			c.ops = append(c.ops, core.Op{Key: core.ValueKey(ch.headKey, s.Dot), Value: s.Value.Data})
 		}
-		if lengths[i] = len(s.Value.Data); lengths[i] > core.MaxInlineBytes {
-			c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, s.Dot), Value: s.Value.Data})
-		}
+		ch.lengths = append(ch.lengths, n)
+		c.sizeDelta += int64(len(ch.headKey) + n)
 	}
 	for dot := range separate {
-		c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, dot), Delete: true})
+		c.ops = append(c.ops, core.Op{Key: core.ValueKey(ch.headKey, dot), Delete: true})
 	}
-	if len(record) > 0 || next.HasRegister {
+	if len(next.Record) > 0 || next.HasRegister {
 		b := bufPool.Get().(*[]byte)
-		*b = core.AppendHead((*b)[:0], &next, lengths)
-		c.put(head, b)
+		*b = core.AppendHead((*b)[:0], next, ch.lengths)
+		c.put(ch.headKey, b)
 	} else {
-		c.ops = append(c.ops, core.Op{Key: head, Delete: true})
+		c.ops = append(c.ops, core.Op{Key: ch.headKey, Delete: true})
 	}
-	for _, n := range lengths {
-		c.sizeDelta += int64(len(head) + n)
-	}
-	c.moveDeadline(w.store.prefix, key, deadlineOfHead(&old), deadlineOfHead(&next))
-	w.digests.noteReplace(c, key, head, &old, record, lengths)
-	if w.versions.coverage.Load() == nil {
-		return nil
-	}
-	return c.putVersions(head, next, lengths)
+	return nil
 }
 
 // apply writes the batch to the store, unless it is empty, and releases it. The caller must not use
@@ -213,7 +260,7 @@ func (w *writer) apply(c *batch, when core.Sync) error {
 
 // applyWithDigests writes the batch together with the leaves that it changes.
 func (w *writer) applyWithDigests(c *batch, when core.Sync) error {
-	if len(c.changes) == 0 {
+	if len(c.digestChanges) == 0 {
 		return w.store.Apply(c.ops, when)
 	}
 	if err := w.digests.apply(c); err != nil {
