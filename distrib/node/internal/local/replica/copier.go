@@ -89,16 +89,10 @@ func (cp *Copier) updateRecords(
 // headForUpdate is like headForMerge, but also reads no value if update leaves the record alone.
 // That is the case on most owners of a hinted write.
 func (cp *Copier) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry, h core.Head) (core.Head, bool)) (core.Head, error) {
-	h, found, err := cp.versions.readIndex(k.Key)
-	if err != nil {
-		return h, err
-	}
-	if found {
-		if _, changes := update(k, h); !changes || (h.Register == nil && overwritesAll(k.Record, h.Record)) {
-			return h, nil
-		}
-	}
-	return cp.store.readHead(k.Key)
+	return cp.versions.readEntryOrHead(k.Key, func(h core.Head) bool {
+		_, changes := update(k, h)
+		return !changes || (h.Register == nil && overwritesAll(k.Record, h.Record))
+	})
 }
 
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes

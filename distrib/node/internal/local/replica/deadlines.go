@@ -267,7 +267,8 @@ func (x *DeadlineIndex) buildIndex(pace func(bytes int) error) (build []byte, er
 	defer x.building.Store(false)
 	build = binary.BigEndian.AppendUint64(nil, x.epochs.next())
 	err = x.store.Apply([]core.Op{{Key: indexBegunKey, Value: build}}, core.SyncLater)
-	for _, part := range splitRange(0, math.MaxUint64, indexScans) {
+	parts, _ := splitOnGrid(0, math.MaxUint64, indexScans)
+	for _, part := range parts {
 		if err == nil {
 			err = x.indexRange(part.First, part.Last, pace)
 		}
@@ -305,7 +306,7 @@ func (x *DeadlineIndex) indexRange(first, last uint64, pace func(bytes int) erro
 	}); err != nil {
 		return err
 	}
-	return x.store.scanSeparate(first, last, func(_ uint64, key, encoded []byte, s *register.State) error {
+	return x.store.scanSeparate(damage.Span{First: first, Last: last}, func(_ uint64, key, encoded []byte, s *register.State) error {
 		return add(core.RegisterPrefix(), key, deadlineOfRegister(s), len(encoded))
 	})
 }

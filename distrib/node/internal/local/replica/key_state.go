@@ -113,11 +113,7 @@ func (rs *recordStore) readSeparate(key []byte) (s register.State, inline bool, 
 
 // scanSeparate is like Replica.Scan, but visits the registers that are separate, including those
 // that hold only a promise.
-func (rs *recordStore) scanSeparate(first, last uint64, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
-	return rs.scanSeparateIn(damage.Span{First: first, Last: last}, visit)
-}
-
-func (rs *recordStore) scanSeparateIn(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
+func (rs *recordStore) scanSeparate(span damage.Span, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
 	prefix := core.RegisterPrefix()
 	lower, upper := span.Bounds(prefix)
 	return rs.scanEntries(rs.Store.Scan, prefix, lower, upper, func(token uint64, key, encoded []byte) error {

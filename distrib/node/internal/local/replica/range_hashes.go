@@ -3,7 +3,6 @@ package replica
 import (
 	"encoding/binary"
 	"fmt"
-	"math/bits"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
@@ -73,27 +72,4 @@ func appendDots(buf []byte, r core.Record) []byte {
 		buf = binary.AppendUvarint(buf, s.Dot.Counter)
 	}
 	return buf
-}
-
-// splitRange splits the tokens first to last into n subranges, or fewer if there are fewer tokens.
-func splitRange(first, last uint64, n int) (parts []core.RangeHash) {
-	width := last - first // one less than the token count, so that the whole ring fits
-	for i := range uint64(n) {
-		// Subrange i ends at (i+1)/n of the width.
-		hi, lo := bits.Mul64(width, i+1)
-		end, _ := bits.Div64(hi, lo, uint64(n))
-		end += first
-		if i+1 == uint64(n) {
-			end = last
-		}
-		if k := len(parts); k > 0 && end == parts[k-1].Last {
-			continue
-		}
-		begin := first
-		if k := len(parts); k > 0 {
-			begin = parts[k-1].Last + 1
-		}
-		parts = append(parts, core.RangeHash{First: begin, Last: end})
-	}
-	return parts
 }

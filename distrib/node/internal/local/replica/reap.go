@@ -67,18 +67,6 @@ func (r *Reaper) ensureMarker(key []byte) (marker, error) {
 	return r.decodeMarker(key, m)
 }
 
-// scanMarkers is like Replica.Scan, but visits the markers.
-func (r *Reaper) scanMarkers(first, last uint64, visit func(token uint64, key []byte, m marker) error) error {
-	lower, upper := core.TokenBounds(firstDead, first, last)
-	return r.store.scanEntries(r.store.Scan, firstDead, lower, upper, func(token uint64, key, encoded []byte) error {
-		m, err := r.decodeMarker(key, encoded)
-		if err != nil {
-			return err
-		}
-		return visit(token, key, m)
-	})
-}
-
 // Dead summarizes dead records and registers.
 type Dead struct {
 	Count   int               // a key may count several times, for its record and for its register
@@ -229,7 +217,12 @@ func (r *Reaper) withMarked(theirs core.PageEntry, update func(m marker, own *ke
 // without the separately stored values, and is empty if Reap has removed only a register. key is
 // valid only until reaped returns.
 func (r *Reaper) Reap(ctx context.Context, f ring.Floor, allow func(key []byte) bool, reaped func(key []byte, record core.Record)) error {
-	err := r.scanMarkers(0, math.MaxUint64, func(_ uint64, key []byte, m marker) error {
+	lower, upper := core.TokenBounds(firstDead, 0, math.MaxUint64)
+	err := r.store.scanEntries(r.store.Scan, firstDead, lower, upper, func(_ uint64, key, encoded []byte) error {
+		m, err := r.decodeMarker(key, encoded)
+		if err != nil {
+			return err
+		}
 		if !allow(key) {
 			return ctx.Err()
 		}

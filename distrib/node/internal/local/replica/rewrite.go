@@ -91,7 +91,7 @@ func (x *Rewriter) keep(span damage.Span) error {
 	err := x.raw.store.Apply([]core.Op{{Key: indexBegunKey, Delete: true}}, core.SyncLater)
 	if err == nil && x.space == core.SpaceRegister {
 		err = x.deleteUndecodable(span, func(span damage.Span) error {
-			return x.raw.store.scanSeparateIn(span, func(uint64, []byte, []byte, *register.State) error { return nil })
+			return x.raw.store.scanSeparate(span, func(uint64, []byte, []byte, *register.State) error { return nil })
 		})
 	}
 	for _, part := range x.lostRecords.Within(span) {
@@ -209,7 +209,7 @@ func (x *Rewriter) markRegisters(span damage.Span) error {
 	if x.space == core.SpaceRegister {
 		records = x.live
 	}
-	return x.raw.store.scanSeparateIn(span, func(_ uint64, key, _ []byte, s *register.State) error {
+	return x.raw.store.scanSeparate(span, func(_ uint64, key, _ []byte, s *register.State) error {
 		if !s.HasValue() || (records == x.live && x.lostRecords.Has(key)) {
 			return nil
 		}

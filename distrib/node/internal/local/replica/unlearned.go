@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
@@ -63,17 +62,11 @@ func (r *Replica) addIfUnlearned(b *pageBuilder, key, encoded []byte) error {
 		return err
 	}
 	r.store.countLoaded(s.Value.Record)
-	switch unlearned, err := r.isUnlearned(key, &s); {
+	switch h, err := r.Versions.readVersions(key); {
 	case err != nil:
 		return err
-	case unlearned && !r.store.isOrphan(key):
+	case hasUncovered(s.Value.Record, h.Record) && !r.store.isOrphan(key):
 		return b.add(key, core.PageEntry{})
 	}
 	return b.skip(key, int64(len(encoded)))
-}
-
-// isUnlearned reports whether the register s of key has a version that the key's record lacks.
-func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
-	h, err := r.Versions.readVersions(key)
-	return hasUncovered(s.Value.Record, h.Record), err
 }

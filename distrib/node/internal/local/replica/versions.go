@@ -124,22 +124,23 @@ func (v *VersionIndex) readIndex(key []byte) (h core.Head, found bool, err error
 	return h, err == nil, nil // a malformed entry is replaced after the next write, scan or Recheck
 }
 
-// readVersions is like readHead, but the result may lack all values and the register's history.
-func (v *VersionIndex) readVersions(key []byte) (core.Head, error) {
-	if h, found, err := v.readIndex(key); found || err != nil {
+// readEntryOrHead returns the entry of key if it suffices for the caller, and otherwise the head.
+func (v *VersionIndex) readEntryOrHead(key []byte, suffices func(entry core.Head) bool) (core.Head, error) {
+	if h, found, err := v.readIndex(key); err != nil || (found && suffices(h)) {
 		return h, err
 	}
 	return v.store.readHead(key)
 }
 
+// readVersions is like readHead, but the result may lack all values and the register's history.
+func (v *VersionIndex) readVersions(key []byte) (core.Head, error) {
+	return v.readEntryOrHead(key, func(core.Head) bool { return true })
+}
+
 // headForWrite returns the head that a write will replace. It lacks the values if no register
 // shares them, and if discardsValues reports that the write keeps none of them.
 func (v *VersionIndex) headForWrite(key []byte, discardsValues func(old core.Record) bool) (core.Head, error) {
-	h, found, err := v.readIndex(key)
-	if err != nil || (found && h.Register == nil && discardsValues(h.Record)) {
-		return h, err
-	}
-	return v.store.readHead(key)
+	return v.readEntryOrHead(key, func(h core.Head) bool { return h.Register == nil && discardsValues(h.Record) })
 }
 
 // headForMerge is headForWrite for a merge with other.

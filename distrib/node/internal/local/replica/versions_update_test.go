@@ -146,8 +146,11 @@ func TestRecheckReadsEachValueOnce(t *testing.T) {
 	require.NoError(t, r.Digests.Load(16<<20))
 	require.NoError(t, indexed(t, r).Digests.Update(func(int) error { return nil }))
 	before := r.ValuesLoaded()
-	for _, step := range splitRange(0, math.MaxUint64, 300) {
-		r.Recheck(step.First, step.Last)
+	const steps = 300
+	const width = math.MaxUint64/steps + 1
+	for i := range uint64(steps) {
+		first := i * width
+		r.Recheck(first, first+min(width-1, math.MaxUint64-first))
 		indexed(t, r)
 	}
 	require.EqualValues(t, len(keys), r.ValuesLoaded()-before)
