@@ -2,41 +2,16 @@ package compaction
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 )
 
-// Thresholds for blob garbage collection. The ratios are relative to the disk space of all blob
-// files, unless stated otherwise.
-const (
-	// maxGarbageRatio is the share of garbage above which collection starts. It limits blob files
-	// to 1/(1-maxGarbageRatio) times the size of the live values. A higher ratio copies fewer
-	// values but uses more space. At 0.25, 1 GiB of values fits in 1.5 GiB, including the WAL.
-	maxGarbageRatio = 0.25
-	// urgentGarbageRatio is the share of garbage above which collection takes priority over the
-	// policy's compactions.
-	urgentGarbageRatio = 0.45
-	// minL0BlobRatio is the share of blob bytes that L0 must reference before it is worth
-	// compacting L0 to discover which values it has overwritten.
-	minL0BlobRatio = 0.02
-	// minReclaimFactor is the number of blob bytes that should be reclaimed for each byte of table
-	// data that is rewritten only for garbage collection.
-	minReclaimFactor = 8
-	// mostlyLiveRatio is the live share of one blob file above which the file is collected only if
-	// that is necessary to reach maxGarbageRatio.
-	mostlyLiveRatio = 0.9
-	// maxRelocateBytes limits the bytes of values that one plan copies, unless a single table
-	// references more.
-	maxRelocateBytes = 1 << 30
-	// A blob file is sparse if less than sparseLiveRatio of its original size is live. Hole
-	// punching leaves such files behind. They use little space, but each needs an inode and
-	// metadata. They are collected once there are at least minSparseFiles and they make up more
-	// than a quarter of all blob files.
-	sparseLiveRatio = 1.0 / 16
-	minSparseFiles  = 16
-)
+// maxRelocateBytes limits the bytes of values that one plan copies, unless a single table
+// references more.
+const maxRelocateBytes = 1 << 30
 
 // Reclaimed maps a blob file number to the garbage that hole punching has freed in that file. A
 // missing entry means that nothing has been freed.
@@ -65,6 +40,12 @@ func (g Reclaimed) sum(v *manifest.Version) (total, garbage uint64) {
 	return total, garbage
 }
 
+// excess returns the garbage in the blob files of v beyond the tolerated share.
+func (g Reclaimed) excess(v *manifest.Version) int64 {
+	total, garbage := g.sum(v)
+	return int64(max(0, float64(garbage)-toleratedInBlobs*float64(total)))
+}
+
 // ShouldPunchHoles reports whether the records of a blob file are large enough to be freed
 // individually by hole punching. They must average at least four pages. Such a record contains at
 // least three whole pages at any alignment. Smaller records would free a smaller share of their
@@ -73,10 +54,7 @@ func ShouldPunchHoles(b *manifest.Blob) bool { return b != nil && b.Bytes >= 4*v
 
 // blobUsage summarizes which tables of a version reference which blob files.
 type blobUsage struct {
-	reclaimed      Reclaimed
-	total, garbage uint64 // disk space of all blob files, and the garbage within it
-	// Blob bytes referenced from L0; the garbage they cause is not known yet.
-	l0Bytes       uint64
+	reclaimed     Reclaimed
 	inL0          map[uint64]bool              // blob files that L0 references
 	l0UnknownFrom uint64                       // L0 may reference any blob file with this number or higher
 	referrers     map[uint64][]*manifest.Table // blob file number -> tables below L0 that reference it
@@ -85,20 +63,15 @@ type blobUsage struct {
 
 func newBlobUsage(v *manifest.Version, reclaimed Reclaimed) *blobUsage {
 	u := &blobUsage{reclaimed: reclaimed, inL0: make(map[uint64]bool), l0UnknownFrom: ^uint64(0), referrers: make(map[uint64][]*manifest.Table)}
-	u.total, u.garbage = reclaimed.sum(v)
 	for level, tables := range v.Levels {
 		for _, t := range tables {
 			switch {
 			case t.OldestBlob == 0:
 			case level == 0 && !t.Stats.BlobRefsKnown:
 				u.l0UnknownFrom = min(u.l0UnknownFrom, t.OldestBlob)
-				if b := v.Blobs[t.OldestBlob]; b != nil {
-					u.l0Bytes += b.Bytes
-				}
 			case level == 0:
 				for _, r := range t.Stats.BlobRefs {
 					u.inL0[r.Num] = true
-					u.l0Bytes += r.Bytes
 				}
 			case !t.Stats.BlobRefsKnown:
 				u.unknownRefs = append(u.unknownRefs, t)
@@ -123,113 +96,97 @@ func (u *blobUsage) referrersOf(num uint64) []*manifest.Table {
 	return tables
 }
 
-// exceeds reports whether n is more than the given ratio of total.
-func exceeds(n, total uint64, ratio float64) bool { return float64(n) > ratio*float64(total) }
+// referencedFromL0 reports whether a table in L0 references, or may reference, blob file num.
+func (u *blobUsage) referencedFromL0(num uint64) bool { return u.inL0[num] || num >= u.l0UnknownFrom }
 
-// BlobGCUrgent reports whether the blob files hold so much garbage that collecting it should take
+// blobGCUrgent reports whether half of the blob files' space is garbage. Collecting it then takes
 // priority over the policy's compactions.
-func BlobGCUrgent(v *manifest.Version, reclaimed Reclaimed) bool {
+func blobGCUrgent(v *manifest.Version, reclaimed Reclaimed) bool {
 	total, garbage := reclaimed.sum(v)
-	return exceeds(garbage, total, urgentGarbageRatio)
+	return 2*garbage > total
 }
 
 // BlobGCDebt estimates the bytes of values that the plans from PickBlobGC still have to write.
 func BlobGCDebt(v *manifest.Version, reclaimed Reclaimed) int64 {
-	total, garbage := reclaimed.sum(v)
-	return int64(max(0, float64(garbage)-maxGarbageRatio*float64(total)))
+	excess := reclaimed.excess(v)
+	if excess == 0 || len(newBlobUsage(v, reclaimed).bestFiles(v, nil, 1.0/MaxCostPerByte)) == 0 {
+		return 0
+	}
+	return excess
 }
 
-// PickBlobGC returns a plan that reclaims the space of overwritten or deleted values in blob files,
-// or nil if there is too little garbage. It is pure, and learns blob references only from table
-// statistics.
+// PickBlobGC applies the rule for reclaiming space to the garbage that the manifest counts in blob
+// files. It returns nil if no plan is worthwhile. It is pure, and learns blob references only from
+// table statistics. g may be nil.
 //
-// A value is known to be garbage only after a compaction has merged its entry with a newer one. So
-// if L0 may have overwritten enough values, and compacting it is cheap relative to the values that
-// it references, the plan compacts L0.
-//
-// Otherwise the plan rewrites tables within their level and relocates the live values of the blob
-// files with the lowest live share. It selects enough files to bring the garbage down to a quarter
-// of the total. Once the last table that references such a file is rewritten, the manifest drops
-// the file. Repeatedly picking and running plans therefore terminates.
-func PickBlobGC(v *manifest.Version, reclaimed Reclaimed, busy *Reservations, o Options) *Plan {
+// The plan rewrites tables within their level, and relocates the live values of some blob files.
+// Once the last table that references such a file is rewritten, the manifest drops the file.
+// Repeatedly picking and running plans therefore terminates.
+func PickBlobGC(v *manifest.Version, reclaimed Reclaimed, g *Garbage, busy *Reservations, o Options) *Plan {
 	if len(v.Blobs) == 0 {
 		return nil
 	}
-	o = o.withDefaults()
 	u := newBlobUsage(v, reclaimed)
-	if exceeds(u.garbage+u.l0Bytes, u.total, maxGarbageRatio) && exceeds(u.l0Bytes, u.total, minL0BlobRatio) {
-		if plan := planL0Merge(v, u, false); plan != nil && busy.canReserve(plan) {
-			return plan
-		}
-	}
-	relocate, referrers := u.chooseFiles(v)
-	if len(relocate) == 0 {
-		if plan := planL0Merge(v, u, true); plan != nil && exceeds(u.garbage, u.total, maxGarbageRatio) && busy.canReserve(plan) {
-			return plan
-		}
-		return nil
-	}
-	return planRelocation(v, busy, relocate, referrers, maxInputFiles*o.TargetFileBytes)
-}
-
-// planL0Merge returns a plan that compacts the oldest L0 table together with the tables that
-// overlap it. It returns nil if L0 references no blobs. Unless force is true, it also returns nil
-// if the plan is expensive relative to the blob bytes that L0 references.
-func planL0Merge(v *manifest.Version, u *blobUsage, force bool) *Plan {
-	l0 := v.Levels[0]
-	if u.l0Bytes == 0 || len(l0) == 0 {
-		return nil
-	}
-	plan := planPushDown(v, 0, len(l0)-1, reasonBlobGC)
-	if len(plan.Inputs) == 1 && len(plan.Inputs[0].Tables) == 1 && !force {
-		return nil // the table overlaps no other, so it has overwritten nothing
-	}
-	if !force && uint64(plan.Bytes())*minReclaimFactor > u.l0Bytes {
-		return nil
-	}
-	return plan
-}
-
-// chooseFiles returns the numbers of the blob files to collect and of the tables that must be
-// rewritten to collect them.
-func (u *blobUsage) chooseFiles(v *manifest.Version) (relocate map[uint64]bool, referrers map[uint64]bool) {
-	files := u.candidates(v)
-	relocate, referrers = make(map[uint64]bool), make(map[uint64]bool)
-	freed, cost := uint64(0), uint64(0)
-	collect := func(b *manifest.Blob) {
-		relocate[b.Num] = true
-		_, garbage := u.reclaimed.space(b)
-		freed += garbage
-		for _, t := range u.referrersOf(b.Num) {
-			if !referrers[t.Num] {
-				referrers[t.Num] = true
-				cost += t.Size
+	var files []*manifest.Blob
+	if reclaimed.excess(v) > 0 {
+		files = u.bestFiles(v, g, 1.0/MaxCostPerByte)
+		if len(files) == 0 && u.garbageWaitsForL0(v) {
+			if plan := planPushDown(v, 0, len(v.Levels[0])-1, reasonBlobGC); busy.canReserve(plan) {
+				return plan
 			}
 		}
 	}
-	for _, b := range excessSparseFiles(files, len(v.Blobs)) {
-		collect(b)
+	if len(files) == 0 {
+		u.reclaimed = nil // holes count too, or nearly empty files would pile up
+		files = u.bestFiles(v, nil, heavyDiscount)
 	}
-	if !exceeds(u.garbage, u.total, maxGarbageRatio) {
-		return relocate, referrers
-	}
-	for _, b := range files {
-		stillOver := exceeds(u.garbage-freed, u.total-freed, maxGarbageRatio)
-		if !stillOver && (freed >= minReclaimFactor*cost || u.liveRatio(b) > mostlyLiveRatio) {
-			break
+	return u.planFirstFiles(v, busy, files, math.MaxInt64, maxInputFiles*o.withDefaults().TargetFileBytes)
+}
+
+// garbageWaitsForL0 reports whether a blob file with garbage cannot be collected until L0 has been
+// compacted.
+func (u *blobUsage) garbageWaitsForL0(v *manifest.Version) bool {
+	for num, b := range v.Blobs {
+		if _, garbage := u.reclaimed.space(b); garbage > 0 && u.referencedFromL0(num) {
+			return true
 		}
-		if !relocate[b.Num] {
-			collect(b)
+	}
+	return false
+}
+
+// bestFiles returns as many of the first candidates as give the highest benefit for their cost, or
+// none if that ratio does not exceed minRatio. The files share the cost of rewriting a table.
+//
+// The garbage that g has found in those tables counts as a benefit, although the plan may keep it.
+// Tables and blob files could otherwise each keep as much garbage as the whole family may have.
+func (u *blobUsage) bestFiles(v *manifest.Version, g *Garbage, minRatio float64) (best []*manifest.Blob) {
+	files := u.candidates(v)
+	counted := make(map[uint64]bool)
+	var benefit, cost uint64
+	for i, b := range files {
+		total, garbage := u.reclaimed.space(b)
+		benefit += garbage
+		cost += total - garbage
+		for _, t := range u.referrersOf(b.Num) {
+			if !counted[t.Num] {
+				counted[t.Num] = true
+				benefit += g.deadIn(t)
+				cost += t.Size - g.deadIn(t)
+			}
+		}
+		if ratio := float64(benefit) / float64(cost+1); ratio > minRatio {
+			best = files[:i+1]
+			minRatio = ratio
 		}
 	}
-	return relocate, referrers
+	return best
 }
 
 // candidates returns the blob files that contain garbage and are referenced only by tables below
 // L0, in ascending order of liveRatio.
 func (u *blobUsage) candidates(v *manifest.Version) (files []*manifest.Blob) {
 	for num, b := range v.Blobs {
-		if b.GarbageBytes > 0 && !u.inL0[num] && num < u.l0UnknownFrom && len(u.referrersOf(num)) > 0 {
+		if b.GarbageBytes > 0 && !u.referencedFromL0(num) && len(u.referrersOf(num)) > 0 {
 			files = append(files, b)
 		}
 	}
@@ -248,20 +205,6 @@ func (u *blobUsage) liveRatio(b *manifest.Blob) float64 {
 	return 1 - float64(garbage)/float64(max(1, total))
 }
 
-// excessSparseFiles returns the sparse files among files if there are too many of them, and nil
-// otherwise. all is the total number of blob files.
-func excessSparseFiles(files []*manifest.Blob, all int) (sparse []*manifest.Blob) {
-	for _, b := range files {
-		if float64(b.Bytes-b.GarbageBytes) < sparseLiveRatio*float64(b.Bytes) {
-			sparse = append(sparse, b)
-		}
-	}
-	if len(sparse) < minSparseFiles || 4*len(sparse) <= all {
-		return nil
-	}
-	return sparse
-}
-
 // planFirstFiles calls planRelocation for as many of the first files as have at most liveBytes of
 // live values, and for at least one. The plan rewrites up to tableBytes of tables.
 func (u *blobUsage) planFirstFiles(v *manifest.Version, busy *Reservations, files []*manifest.Blob, liveBytes, tableBytes int64) *Plan {
@@ -276,23 +219,18 @@ func (u *blobUsage) planFirstFiles(v *manifest.Version, busy *Reservations, file
 			referrers[t.Num] = true
 		}
 	}
-	return planRelocation(v, busy, relocate, referrers, tableBytes)
-}
-
-// planRelocation returns a plan that rewrites up to maxBytes of adjacent, unreserved tables that
-// are in referrers, or nil if there are none. The plan relocates the values of the blob files in
-// relocate.
-func planRelocation(v *manifest.Version, busy *Reservations, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
 	for level := bottom; level > 0; level-- {
-		if plan := planRelocationIn(v, busy, level, relocate, referrers, maxBytes); plan != nil {
+		if plan := planRelocation(v, busy, level, relocate, referrers, tableBytes); plan != nil {
 			return plan
 		}
 	}
 	return nil
 }
 
-// planRelocationIn is like planRelocation, for the first such tables of one level.
-func planRelocationIn(v *manifest.Version, busy *Reservations, level int, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
+// planRelocation returns a plan that rewrites up to maxBytes of adjacent, unreserved tables of
+// level that are in referrers, or nil if there are none. The plan relocates the values of the blob
+// files in relocate.
+func planRelocation(v *manifest.Version, busy *Reservations, level int, relocate, referrers map[uint64]bool, maxBytes int64) *Plan {
 	tables := v.Levels[level]
 	for i := 0; i < len(tables); i++ {
 		if !referrers[tables[i].Num] || busy.isReserved(level, tables[i]) {

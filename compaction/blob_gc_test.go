@@ -43,7 +43,13 @@ func TestBlobGCScript(t *testing.T) {
 			v.Blobs = blobs
 			return ""
 		case "pick":
-			plan := PickBlobGC(v, reclaimed, busy, Options{})
+			garbage := &Garbage{tables: map[uint64]estimate{}}
+			var deadMiB int64 // in each table of the last level
+			d.MaybeScanArgs(t, "dead", &deadMiB)
+			for _, table := range v.Levels[bottom] {
+				garbage.tables[table.Num] = estimate{dead: deadMiB << 20}
+			}
+			plan := PickBlobGC(v, reclaimed, garbage, busy, Options{})
 			if plan == nil {
 				return formatPlan(plan)
 			}
@@ -57,7 +63,7 @@ func TestBlobGCScript(t *testing.T) {
 			}
 			return out
 		case "debt":
-			return fmt.Sprintf("%d MiB, urgent %v\n", BlobGCDebt(v, reclaimed)>>20, BlobGCUrgent(v, reclaimed))
+			return fmt.Sprintf("%d MiB, urgent %v\n", BlobGCDebt(v, reclaimed)>>20, blobGCUrgent(v, reclaimed))
 		}
 		d.Fatalf(t, "unknown command %s", d.Cmd)
 		return ""
@@ -97,7 +103,7 @@ func TestBlobRefsProperty(t *testing.T) {
 }
 
 // TestPickBlobGCTerminates repeatedly applies the plans of PickBlobGC to random tables and blob
-// files. The process must terminate with no more garbage than maxGarbageRatio allows.
+// files. The process must terminate with no more garbage than the rule allows.
 func TestPickBlobGCTerminates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		reclaimed := Reclaimed{}
@@ -157,14 +163,18 @@ func TestPickBlobGCTerminates(t *testing.T) {
 		v := manifest.NewVersion(levels, live)
 		for steps := 0; ; steps++ {
 			require.Less(t, steps, 200, "%s", v)
-			plan := PickBlobGC(v, reclaimed, nil, Options{})
+			plan := PickBlobGC(v, reclaimed, nil, nil, Options{})
 			if plan == nil {
 				break
 			}
 			v = applyBlobGCPlan(t, v, plan, hidden, &nextFile)
 		}
-		total, garbage := reclaimed.sum(v)
-		require.LessOrEqual(t, float64(garbage), maxGarbageRatio*float64(total), "%s", v)
+		require.Zero(t, BlobGCDebt(v, reclaimed), "%s", v)
+		if reclaimed.excess(v) > 0 { // only the tables can make it too costly
+			total, garbage := reclaimed.sum(v)
+			cost := total - garbage + uint64(totalBytes(slices.Concat(v.Levels[1:]...)))
+			require.LessOrEqual(t, MaxCostPerByte*garbage, cost+1, "%s", v)
+		}
 	})
 }
 

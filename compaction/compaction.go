@@ -142,7 +142,7 @@ const (
 	reasonTombstones = "tombstones" // tables hold deleted entries or tombstones
 	reasonExpired    = "expired"    // a table holds expired values, or has no live entries
 	reasonMarked     = "marked"     // RocksDB marked the table for compaction
-	reasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
+	reasonBlobGC     = "values"     // blob files hold too much garbage
 	reasonSmallFiles = "small"      // there are many small tables or blob files
 	reasonDamage     = "damage"     // a damaged table is being moved down, isolated or dropped
 	reasonBackfill   = "backfill"   // the user adds entries below all others

@@ -83,7 +83,7 @@ func (d Damage) boundaries(v *manifest.Version) (keys [][]byte) {
 	return keys
 }
 
-// CollectableBlobs returns the version to pass to PickBlobGC, BlobGCUrgent and BlobGCDebt. It omits
+// CollectableBlobs returns the version to pass to PickBlobGC, blobGCUrgent and BlobGCDebt. It omits
 // the blob files that cannot be collected: damaged ones, and those that only damaged tables refer
 // to.
 func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
@@ -103,7 +103,7 @@ func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 	}
 	u := newBlobUsage(view, nil)
 	maps.DeleteFunc(view.Blobs, func(num uint64, _ *manifest.Blob) bool {
-		return d[num] || (!u.inL0[num] && num < u.l0UnknownFrom && len(u.referrersOf(num)) == 0)
+		return d[num] || (!u.referencedFromL0(num) && len(u.referrersOf(num)) == 0)
 	})
 	return view
 }

@@ -20,6 +20,10 @@ import (
 // table whose other values are about to expire will be cheaper to reclaim afterwards. But once
 // half of a family is garbage, a table that is half overwritten is worthwhile at any age.
 //
+// The survey finds dead values in blob files too. Once a compaction has dropped their entries, the
+// manifest counts them as garbage, and PickBlobGC weighs copying the other values of their files.
+// That garbage has no age, so it counts as young until it exceeds toleratedInBlobs.
+//
 // Reclamation terminates even if an estimate is wrong. Each plan either drops a sampled entry that
 // is known to be garbage, moves data to a deeper level, or sets TableStats.Compacted.
 const (
@@ -30,6 +34,9 @@ const (
 	lightDiscount, heavyDiscount = 3, 16
 	// MaxCostPerByte is the most that reclamation writes for each byte that it frees.
 	MaxCostPerByte = 4
+	// toleratedInBlobs replaces the policy's tolerance for blob files. It is higher than that of
+	// leveled tables, because no other compaction drops this garbage at no extra cost.
+	toleratedInBlobs = 1.0 / 4
 	// minL0PurgeBytes leaves small L0 tables to a merge, which also reduces the number of runs.
 	minL0PurgeBytes = 1 << 20
 )
@@ -81,10 +88,18 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 			g.tables[num] = e
 		}
 	}
-	if float64(waste) > tolerated*float64(total) { // blob files already tolerate garbage of their own
+	if float64(waste) > tolerated*float64(total) { // see toleratedInBlobs for blob files
 		g.costPerByte = MaxCostPerByte
 	}
 	return g
+}
+
+// deadIn returns the bytes of t that a purge would drop.
+func (g *Garbage) deadIn(t *manifest.Table) uint64 {
+	if g == nil {
+		return 0
+	}
+	return min(t.Size, uint64(g.tables[t.Num].dead))
 }
 
 func (env *SurveyEnv) estimate(t *manifest.Table, samples []sample) (e estimate) {

@@ -167,7 +167,8 @@ func (m *Manual) sliceBlobs(v *manifest.Version, d Damage, room int64) *Plan {
 	u := newBlobUsage(v, nil)
 	files := slices.DeleteFunc(u.candidates(v), func(b *manifest.Blob) bool { return b.Num > m.lastBlob })
 	// Each set of files may need a rewrite of all tables, so a large tree gets large sets.
-	liveBytes := min(room/2, max(maxRelocateBytes, minReclaimFactor*m.treeBytes))
+	const valuesPerTableByte = 8
+	liveBytes := min(room/2, max(maxRelocateBytes, valuesPerTableByte*m.treeBytes))
 	return u.planFirstFiles(v, (*Reservations)(nil).Avoiding(d), files, liveBytes, m.sliceBytes(room/2))
 }
 

@@ -82,7 +82,7 @@ func (s *State) deleteOnly() choice {
 }
 
 func (s *State) urgentBlobGC() choice {
-	if !BlobGCUrgent(s.Damage.CollectableBlobs(s.Version), s.Reclaimed) {
+	if !blobGCUrgent(s.Damage.CollectableBlobs(s.Version), s.Reclaimed) {
 		return choice{}
 	}
 	return s.blobGC()
@@ -140,7 +140,7 @@ func (s *State) blobGC() choice {
 	if s.BlobsUnknown {
 		return choice{}
 	}
-	return choice{plan: PickBlobGC(s.Damage.CollectableBlobs(s.Version), s.Reclaimed, s.Busy, s.Options)}
+	return choice{plan: PickBlobGC(s.Damage.CollectableBlobs(s.Version), s.Reclaimed, s.Garbage, s.Busy, s.Options)}
 }
 
 func (s *State) smallFiles() choice {

@@ -211,7 +211,7 @@ func (w backgroundWork) FlushMemtables() (err error) {
 	db.pool.ResizeBlockCache(false)
 	db.releaseLogs(next)
 	tableBytes = db.reportFlush(infos, start)
-	db.reclaimer.surveyAfterFlush(tableBytes)
+	db.reclaimer.surveyAfterFlush(tableBytes + edits.blobBytes())
 	return nil
 }
 
@@ -237,6 +237,16 @@ func (es *familyEdits) of(family uint32) *manifest.Edit {
 		*es = slices.Insert(*es, i, &manifest.Edit{ColumnFamily: family})
 	}
 	return (*es)[i]
+}
+
+// blobBytes returns the size of the blob files that the change adds.
+func (es *familyEdits) blobBytes() (n int64) {
+	for _, e := range *es {
+		for _, b := range e.BlobsAdded {
+			n += int64(b.Bytes)
+		}
+	}
+	return n
 }
 
 // setLogNum makes the change declare the WAL segments before num obsolete.
