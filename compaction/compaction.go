@@ -44,7 +44,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/cache"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
-	"github.com/cambiumdb/cambium/memtable"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
@@ -275,9 +274,6 @@ type Env struct {
 	// Version is the version from which the plan was picked. The caller holds a reference to it.
 	// For Flush, it only has to identify the column family.
 	Version *manifest.Version
-	// Memtables, if any, are newer than Version. A purge drops the entries that they hide. Their
-	// entries up to the last of Snapshots must be durable, and later ones hide nothing.
-	Memtables []*memtable.Memtable
 	// Damage holds the files that are known to be damaged. Outputs end at the bounds of such
 	// tables.
 	Damage Damage

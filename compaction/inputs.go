@@ -9,7 +9,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
-	"github.com/cambiumdb/cambium/memtable"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -111,8 +110,6 @@ type inputReader struct {
 	keys  keyRange
 	reuse *blockReuser // nil if blocks are not reused
 
-	memtables []*memtable.Memtable // read in addition to the tables
-
 	merged   iterator.Iterator
 	releases []func() // functions that release the open table readers
 }
@@ -141,9 +138,6 @@ func (r *inputReader) open() (iterator.Iterator, error) {
 			r.releases = append(r.releases, release)
 			its = append(its, clip.iterator(it))
 		}
-	}
-	for _, m := range r.memtables {
-		its = append(its, m.NewIterator())
 	}
 	if b := r.in.plan.backfill; b != nil {
 		its = append(its, iterator.NewSlice(b.entries)) // the merge never seeks, so any order works

@@ -88,7 +88,7 @@ func (p *Plan) SpaceNeeded(v *manifest.Version, nowMillis uint64) int64 {
 // GarbageRatio returns the share of the input that a plan from Purge would drop, by uncompressed
 // size. It reads tables but writes nothing.
 func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
-	if len(plan.newer)+len(env.Memtables) == 0 && !slices.ContainsFunc(plan.Inputs[0].Tables, func(t *manifest.Table) bool {
+	if len(plan.newer) == 0 && !slices.ContainsFunc(plan.Inputs[0].Tables, func(t *manifest.Table) bool {
 		s := t.Stats
 		return !s.Known || s.Deletes+s.RangeDeletes+s.Hidden > 0 || (s.Expiring > 0 && s.MinExpiry <= env.NowMillis)
 	}) {
@@ -157,17 +157,14 @@ func newPurger(in *inputs, iter *compactionIter) *purger {
 	}
 	p := &purger{env: in.env, older: newTombstoneElision(in.env.Version, in.plan)}
 	newer := &inputs{env: in.env, plan: &Plan{Inputs: in.plan.newer}, expected: map[uint64]uint64{}}
-	p.newer = inputReader{in: newer, keys: keyRange{hiOpen: true}, memtables: in.env.Memtables}
+	p.newer = inputReader{in: newer, keys: keyRange{hiOpen: true}}
 	bottommost := iter.bottommost
 	iter.bottommost = func(user []byte) bool { return p.orphaned || bottommost(user) }
 	return p
 }
 
-// newerRangeDels returns the range tombstones of the newer tables and memtables of a purge.
+// newerRangeDels returns the range tombstones of the newer tables of a purge.
 func (in *inputs) newerRangeDels() (all rangedel.List, err error) {
-	for _, m := range in.env.Memtables {
-		all = append(all, m.RangeDels().List()...)
-	}
 	for _, input := range in.plan.newer {
 		for _, t := range input.Tables {
 			list, err := in.rangeDels(t)

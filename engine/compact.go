@@ -168,9 +168,6 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	env := f.compactionEnv(j.version)
 	j.backfill.protect(env)
-	if plan.Reason == compaction.ReasonPurge {
-		defer f.consultMemtables(env)()
-	}
 	db.recordLineage(env, lineage{}, plan.Inputs)
 	env.PrepopulateCache = f.cachePrepopulator(j.version, plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite

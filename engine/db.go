@@ -91,7 +91,6 @@ type DB struct {
 	puncher        holePuncher
 	reclaimer      reclaimer
 	catchUp        catchUp
-	lastFlushTrial flushTrial    // guarded by queue.stageMu
 	openedManifest manifestState // the manifest that a read-only database was opened from
 	tails          droppedTails
 }
@@ -156,7 +155,7 @@ func (db *DB) Close() error {
 			db.catchUp.duringClose()
 		}
 		if available, needs := db.disk.Measure(0, true); available != diskspace.Unlimited {
-			reserve = min(needs.Put(), needs.MaxReserve)
+			reserve = needs.Put()
 		}
 	}
 	db.releaseMemtables()

@@ -85,7 +85,7 @@
 //   - Scans: iter*.go, tombstone_span_cache.go
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
 //   - Timers and pacing: maintenance.go, load.go
-//   - Background work: flush*.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
+//   - Background work: flush.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
 //   - The full disk: full_disk.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go

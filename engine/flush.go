@@ -190,9 +190,6 @@ func (w backgroundWork) FlushMemtables() (err error) {
 	}
 	if err != nil {
 		db.removeOutputs(edits...)
-		if errors.Is(err, errFlushTooLarge) {
-			db.rotateIfFlushFits()
-		}
 		return err
 	}
 	edits.setLogNum(next)
@@ -263,15 +260,12 @@ func (db *DB) writeL0Tables(ctx context.Context, task *pacing.Task, edits *famil
 		return nil, err
 	}
 	defer done()
-	if err := db.checkFlushFits(ctx, groups); err != nil {
-		return nil, err
-	}
 	memtables, bytes := memtableGroups(groups).byFamily()
 	for _, f := range db.families.all() { // omits those that have been dropped
 		if memtables[f] == nil {
 			continue
 		}
-		res, err := f.writeL0Table(ctx, task, nil, memtables[f]...)
+		res, err := f.writeL0Table(ctx, task, memtables[f]...)
 		if err != nil {
 			return nil, err
 		}
@@ -295,9 +289,8 @@ func (db *DB) writeL0Tables(ctx context.Context, task *pacing.Task, edits *famil
 }
 
 // writeL0Table merges ms into one L0 table and any blob files, without installing them. If task is
-// not nil, the flush is paced and reports its progress to task. If dryRun is not nil, it receives
-// the files.
-func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, dryRun *dryRunFS, ms ...*memTable) (*compaction.Result, error) {
+// not nil, the flush is paced and reports its progress to task.
+func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, ms ...*memTable) (*compaction.Result, error) {
 	db, version := f.db, f.version()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
@@ -315,9 +308,6 @@ func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, dryRun *dr
 	}
 	defer it.Close()
 	env := f.compactionEnv(version)
-	if dryRun != nil {
-		dryRun.redirect(env)
-	}
 	db.recordLineage(env, l, nil)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.Advance(task, entries) }

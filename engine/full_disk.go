@@ -27,11 +27,6 @@ func (k *spaceKeeper) Usage() (_ diskspace.Usage, open bool) {
 		return diskspace.Usage{}, false
 	}
 	u := diskspace.Usage{Files: *db.families.sizes.Load(), Families: len(db.families.all()), Memtables: groups.bytes()}
-	for _, f := range db.families.all() {
-		if g := f.garbage.Load(); g != nil {
-			u.Garbage += g.Bytes
-		}
-	}
 	if log := db.currentWAL(); log != nil {
 		u.WALBacklog = log.Metrics().Backlog
 	}

@@ -18,8 +18,7 @@ import (
 //
 //   - the memory of the memtables does not depend on the number of families;
 //   - a family that is rarely written does not keep old WAL segments alive; and
-//   - the tables of all families together hold a prefix of the commit order, except on a full
-//     disk (see consultMemtables).
+//   - the tables of all families together hold a prefix of the commit order.
 
 // memTable is a memtable of one column family.
 type memTable struct {

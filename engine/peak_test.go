@@ -53,6 +53,6 @@ func TestPeakOfOverwrites(t *testing.T) {
 		require.NoError(t, db.Close())
 		ratio := float64(peak) / (199 << 20 / 8)
 		t.Logf("peak: %.2f times the data", ratio)
-		require.Less(t, ratio, 3.25, "the reserve may add a quarter")
+		require.Less(t, ratio, 3.25)
 	})
 }

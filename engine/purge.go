@@ -30,34 +30,19 @@ func (k *spaceKeeper) StartPurge(minRatio float64, waiting bool) bool {
 	versions := db.set.All()
 	defer versions.Unref()
 	r := scheduler.PurgeRequest{PurgeInputs: now, MinRatio: minRatio, Expiring: expiresBy(versions, db.nowMillis()), Waiting: waiting}
-	return db.scheduler.StartPurge(r, func(isRetry bool) error {
+	return db.scheduler.StartPurge(r, func(isRetry bool) (err error) {
 		k.FreeWAL(1)
-		err := db.purgeFamilies(db.ctx, minRatio)
+		for _, f := range db.families.all() {
+			e := f.purge(db.ctx, nil, nil, minRatio)
+			if db.set.HasFamily(f.meta.ID) {
+				err = cmp.Or(err, e)
+			}
+		}
 		if err != nil && !isRetry && db.ctx.Err() == nil {
 			db.log.Warn("cannot reclaim all the space of deleted data", "err", err)
 		}
 		return err
 	})
-}
-
-func (db *DB) purgeFamilies(ctx context.Context, minRatio float64) (err error) {
-	for _, f := range db.families.all() {
-		e := f.purge(ctx, nil, nil, minRatio)
-		if db.set.HasFamily(f.meta.ID) {
-			err = cmp.Or(err, e)
-		}
-	}
-	return err
-}
-
-// flushOrPurge is the flush of Compact. If that does not fit, it purges and tries again.
-func (db *DB) flushOrPurge(ctx context.Context) error {
-	if err := db.flush(ctx, true); !errors.Is(err, ErrNoSpace) {
-		return err
-	}
-	db.scheduler.WaitUntil(ctx, func() bool { return !db.scheduler.StateLocked().Purging() })
-	_ = db.purgeFamilies(ctx, 0) // a partial purge may be enough
-	return db.flush(ctx, true)
 }
 
 // compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
@@ -143,10 +128,7 @@ func (f *Family) purgeTable(ctx context.Context, level int, t *manifest.Table, m
 		v.Unref()
 		return false, nil
 	}
-	env := f.compactionEnv(v)
-	release := f.consultMemtables(env)
-	ratio, err := compaction.GarbageRatio(ctx, env, plan)
-	release()
+	ratio, err := compaction.GarbageRatio(ctx, f.compactionEnv(v), plan)
 	v.Unref()
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)

@@ -71,8 +71,7 @@ func (r *walReplayer) run(names []string) error {
 		return err
 	}
 	if r.besideWriter {
-		// The writer moves records from the backlog to segments that an earlier listing may lack. A
-		// purge in the manifest may also rely on such a segment.
+		// The writer moves records from the backlog to segments that an earlier listing may lack.
 		if names, err = r.db.fs.List(r.db.dir); err != nil {
 			return err
 		}

@@ -16,9 +16,11 @@ import (
 	"github.com/cambiumdb/cambium/wal"
 )
 
-// keptWAL is a replayed WAL whose flush does not fit on the disk. Open keeps its writes in
-// immutable memtables, and leaves the files as a rotation would have. Earlier releases and RocksDB
-// can therefore read them.
+var errFlushTooLarge = errorf(ErrNoSpace, "the memtables do not fit on the disk; free disk space: no space left on device")
+
+// keptWAL is a replayed WAL whose flush does not fit on the disk, because the reserve is missing.
+// Open keeps its writes in immutable memtables, and leaves the files as a rotation would have.
+// Earlier releases and RocksDB can therefore read them.
 //
 //  1. Remove the segments after the last write, newest first. A failed Open may have left one that
 //     does not continue the WAL. The close record may name one, so it goes before them.
@@ -44,7 +46,7 @@ func (k *keptWAL) has(name string) bool {
 // openWithoutFlush finishes an Open whose flush has failed with flushErr. It returns that error if
 // the WAL is RocksDB's, or if all writes are in the backlog file, whose copy would not fit either.
 func (db *DB) openWithoutFlush(dir *dbdir.Listing, closed sidecar.CloseRecord, flushErr error) error {
-	db.reserve.Resize(diskspace.BaseReserveBytes, diskspace.Unlimited) // takes back the space of the discarded tables
+	db.reserve.Resize(db.budget.memtable, diskspace.Unlimited) // takes back the space of the discarded tables
 	db.reserve.LowSpace.Store(true)
 	db.tails.list = nil // the replay finds them again
 	r, err := db.replayIntoMemory(dir.Names, closed)

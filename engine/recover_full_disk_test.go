@@ -21,61 +21,37 @@ import (
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
-// quotaFS reports free space that its user cannot have.
-type quotaFS struct{ vfs.FS }
-
-func (quotaFS) Free(string) (int64, error) { return 1 << 40, nil }
-
-// TestOpenWhenFlushDoesNotFit tries each way out of a disk that has filled up at once.
+// TestOpenWhenFlushDoesNotFit loses the reserve, and tries each way out of the full disk.
 func TestOpenWhenFlushDoesNotFit(t *testing.T) {
-	const oldKeys = 16 * 16
-	deleteRange := func(_ *walFixture, old *engine.Family) error { return old.DeleteRange(nil, nil, nil) }
-	for name, c := range map[string]struct {
-		quota bool
-		free  func(f *walFixture, old *engine.Family) error
-	}{
-		"free space": {free: func(f *walFixture, _ *engine.Family) error {
+	for name, free := range map[string]func(f *walFixture) error{
+		"free space": func(f *walFixture) error {
 			f.mem.SetCapacity(1 << 40)
 			return f.Flush()
-		}},
-		"drop a family":       {free: func(f *walFixture, _ *engine.Family) error { return f.DropFamily("old") }},
-		"delete an old range": {free: deleteRange},
-		"quota":               {free: deleteRange, quota: true},
-		"delete most old keys": {free: func(f *walFixture, old *engine.Family) (err error) {
-			for i := range oldKeys - 16 {
-				err = errors.Join(err, old.Delete(fmt.Append(nil, i), nil))
-			}
-			return errors.Join(err, f.Compact(nil, nil))
-		}},
+		},
+		"drop a family": func(f *walFixture) error { return f.DropFamily("old") },
 	} {
 		runWALTest(t, name, func(t *testing.T, f *walFixture) {
 			old, err := f.CreateFamily("old", nil)
 			require.NoError(t, err)
-			for i := range oldKeys {
+			for i := range 16 * 16 {
 				require.NoError(t, old.Put(fmt.Append(nil, i), f.value, &engine.WriteOptions{Sync: engine.SyncNone}))
 			}
 			flushAndWait(t, f.DB)
-			f.load(26, 1000, nil)
+			f.load(12, 1000, nil)
 			time.Sleep(15 * time.Second) // frees the spare space of the WAL
-			f.fillDisk(1 << 40)
-			require.NoError(t, f.Close())
-			if c.quota {
-				f.fault = vfs.NewFault(quotaFS{f.mem})
-			}
+			f.crash()
+			require.NoError(t, f.mem.Remove("db/CAMBIUM-RESERVE"))
+			f.mem.SetFree(1 << 20)
 			f.open()
-			tables := f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
-			requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after Open")
+			requireAcked(t, f.DB, map[string]string{"k100": string(f.value)}, "after Open")
 			require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
 			require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
-			require.NoError(t, f.Delete([]byte("k0"), nil))
-			require.Zero(t, tables.Calls(), "a flush that cannot fit must not use the reserve")
 
-			require.NoError(t, c.free(f, existingFamily(f.DB, "old")))
+			require.NoError(t, free(f))
 			time.Sleep(3 * time.Second)
 			require.NoError(t, f.Put(nil, nil, nil))
 			require.Less(t, f.walBytes(), int64(4<<20))
-			requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
-			require.ErrorIs(t, second(f.Get([]byte("k0"))), engine.ErrNotFound)
+			requireAcked(t, f.DB, map[string]string{"k100": string(f.value)}, "after the flush")
 		})
 	}
 }
@@ -204,70 +180,6 @@ func TestKeptWALWithDamage(t *testing.T) {
 			require.NoError(t, os.WriteFile(path.Join(dir, path.Base(name)), contentsOf(t, mem, name), 0o644))
 		}
 		require.Equal(t, 3, compareWithRocksDB(t, dir))
-	})
-}
-
-// TestPurgeByUnflushedDelete checks that no crash or checkpoint gets a purge without its writes.
-func TestPurgeByUnflushedDelete(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		mem := vfs.NewMem()
-		fault := vfs.NewFault(mem)
-		db := open(t, "db", &engine.Options{FS: fault, Sync: engine.SyncNone})
-		defer db.Close()
-		require.NoError(t, errors.Join(db.Put([]byte("old"), nil, nil), db.Flush()))
-		fault.Add(vfs.Rule{Path: "copy*", Delay: time.Minute}) // after the checkpoint's flush
-		checkpoint := make(chan error)
-		go func() { checkpoint <- db.Checkpoint("copy") }()
-		synctest.Wait()
-
-		full := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
-		require.ErrorIs(t, errors.Join(db.Put([]byte("x"), nil, nil), db.Flush()), engine.ErrNoSpace)
-		snapshot := db.NewSnapshot()
-		require.NoError(t, errors.Join(db.Delete([]byte("old"), nil), db.Purge()))
-		require.NoError(t, errors.Join(second(snapshot.Get([]byte("old"))), snapshot.Close()))
-		require.NoError(t, errors.Join(db.Put([]byte("new"), nil, nil), db.Purge()))
-		require.Empty(t, db.TablesOfAllFamilies())
-		crashed := mem.CrashLoseUnsynced()
-		full.Remove()
-		require.NoError(t, <-checkpoint)
-		for dir, fs := range map[string]vfs.FS{"db": crashed, "copy": mem} {
-			db := open(t, dir, &engine.Options{FS: fs})
-			requireAcked(t, db, map[string]string{"new": ""}, dir)
-			require.NoError(t, db.Close())
-		}
-	})
-}
-
-// TestOpenReadOnlyDuringPurge checks that a reader that sees a purge also sees its writes, although
-// their WAL segment is newer than the reader's first listing of the directory.
-func TestOpenReadOnlyDuringPurge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		mem := vfs.NewMem()
-		fault := vfs.NewFault(mem)
-		db := open(t, "db", &engine.Options{FS: fault})
-		defer db.Close()
-		put(t, db, "key=old")
-		flushAndWait(t, db)
-		fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
-
-		slow := vfs.NewFault(mem)
-		slow.Add(vfs.Rule{Path: "CURRENT", Delay: time.Minute})
-		read := make(chan error, 1)
-		go func() {
-			reader, err := engine.OpenReadOnly("db", &engine.Options{FS: slow})
-			if err == nil {
-				err = errors.Join(second(reader.Get([]byte("key"))), reader.Close())
-			}
-			read <- err
-		}()
-		synctest.Wait()
-
-		put(t, db, "x=1")
-		require.ErrorIs(t, db.Flush(), engine.ErrNoSpace)
-		put(t, db, "key=new")
-		require.NoError(t, db.Purge())
-		require.Empty(t, db.TablesOfAllFamilies())
-		require.NoError(t, <-read)
 	})
 }
 

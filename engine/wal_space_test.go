@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
@@ -83,10 +82,12 @@ func (f *walFixture) written(cause string) (n int64) {
 	return n
 }
 
-func (f *walFixture) fillDisk(capacity int64) {
-	free, err := f.mem.Free("db")
-	require.NoError(f.t, err)
-	f.mem.SetCapacity(capacity - free)
+// crash kills the process. The caller must open the database again.
+func (f *walFixture) crash() {
+	image := f.mem.CrashKeepAll()
+	f.Close()
+	f.mem = image
+	f.fault = vfs.NewFault(image)
 }
 
 func TestWALLimit(t *testing.T) {
@@ -221,69 +222,55 @@ func TestCloseFlushesLargeWAL(t *testing.T) {
 	})
 }
 
-func TestReserveFollowsFreeSpace(t *testing.T) {
-	runWALTest(t, "large memtable", func(t *testing.T, f *walFixture) {
-		reserveWith := func(capacity int64) int64 {
-			f.mem.SetCapacity(capacity)
-			f.trickle(1, 1)
-			return f.Metrics().Space.Reserve
-		}
-		f.load(24, 1000, nil)
-		require.LessOrEqual(t, f.Metrics().Space.Reserve, int64(16<<20))
-		require.Greater(t, reserveWith(1<<30), int64(24<<20))
-		require.LessOrEqual(t, reserveWith(3<<30), int64(16<<20))
-
-		reserveWith(1 << 30)
-		f.fillDisk(1 << 30)
-		require.NoError(t, f.Delete([]byte("k0"), nil))
-		require.NoError(t, f.Flush())
+func TestReserveFollowsMemtables(t *testing.T) {
+	runWALTest(t, "burst", func(t *testing.T, f *walFixture) {
+		resizes := f.fault.Add(vfs.Rule{Ops: vfs.OpPreallocate | vfs.OpTruncate | vfs.OpSync, Path: "CAMBIUM-RESERVE"})
+		f.load(24, 10, nil)
+		require.Greater(t, f.Metrics().Space.Reserve, int64(24<<20))
+		require.Less(t, resizes.Calls(), 48, "the reserve grows in large steps")
+		f.trickle(30, 1)
+		require.Less(t, f.Metrics().Space.Reserve, int64(1<<20))
 	})
 }
 
-func TestDiskFillsWhileMemtablesExceedReserve(t *testing.T) {
-	fill := func(f *walFixture) {
-		f.load(24, 1000, nil)
-		f.fillDisk(1 << 40)
-		time.Sleep(1100 * time.Millisecond)
+// quotaFS reports free space that its user cannot have.
+type quotaFS struct{ vfs.FS }
+
+func (quotaFS) Free(string) (int64, error) { return 1 << 40, nil }
+
+// TestDiskFillsAtOnce lets another program take a terabyte while the memtables are large.
+func TestDiskFillsAtOnce(t *testing.T) {
+	for name, next := range map[string]func(f *walFixture){
+		"keep running": func(*walFixture) {},
+		"close": func(f *walFixture) {
+			require.NoError(f.t, f.Close())
+			f.mem.SetFree(0)
+			f.open()
+		},
+		"kill": func(f *walFixture) {
+			f.crash()
+			f.mem.SetFree(0)
+			f.open()
+		},
+		"kill under a quota": func(f *walFixture) {
+			f.crash()
+			f.mem.SetFree(0)
+			f.fault = vfs.NewFault(quotaFS{f.mem})
+			f.open()
+		},
+	} {
+		runWALTest(t, name, func(t *testing.T, f *walFixture) {
+			f.load(24, 1000, nil)
+			time.Sleep(15 * time.Second) // frees the spare space of the WAL and the reserve
+			f.mem.SetFree(0)
+			next(f)
+			for i := range 300 {
+				require.NoError(t, f.Delete(fmt.Append(nil, "k", i), nil))
+			}
+			require.NoError(t, f.Compact(nil, nil))
+			require.Less(t, f.Metrics().Space.Tables, int64(8<<20))
+			require.NoError(t, f.Put(nil, nil, nil))
+			requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
+		})
 	}
-	runWALTest(t, "deletes between rejected puts", func(t *testing.T, f *walFixture) {
-		fill(f)
-		tables := f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
-		for i := range 300 {
-			if i < 20 {
-				require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
-				assert.Zero(t, tables.Calls(), "a flush that cannot fit must not use the reserve")
-			}
-			require.NoError(t, f.Delete(fmt.Append(nil, "k", i), nil))
-		}
-		time.Sleep(5 * time.Second)
-		require.NoError(t, f.Put(nil, nil, nil))
-		requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
-	})
-	runWALTest(t, "range delete after point deletes have used the reserve", func(t *testing.T, f *walFixture) {
-		fill(f)
-		for size := 32 << 10; size > 0; size /= 32 {
-			for i := 0; f.Delete(append([]byte("k"), f.value[:size]...), nil) == nil; i++ {
-				require.Less(t, i, 5000)
-			}
-		}
-		require.NoError(t, f.DeleteRange([]byte("k"), []byte("l"), nil))
-		time.Sleep(5 * time.Second)
-		require.NoError(t, f.Put(nil, nil, nil))
-	})
-	runWALTest(t, "compression makes the flush fit", func(t *testing.T, f *walFixture) {
-		clear(f.value)
-		fill(f)
-		require.NoError(t, f.Flush())
-	})
-	runWALTest(t, "blob values", func(t *testing.T, f *walFixture) {
-		require.NoError(t, f.Close())
-		f.DB = open(t, "db", &engine.Options{FS: f.fault, MemoryBudget: 1 << 30, MinBlobSize: 1024})
-		fill(f)
-		require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
-		require.NoError(t, f.DeleteRange([]byte("k"), []byte("k3"), nil))
-		require.NoError(t, f.Flush())
-		require.NoError(t, f.Put(nil, nil, nil))
-		requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
-	})
 }

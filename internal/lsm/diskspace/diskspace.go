@@ -11,8 +11,10 @@
 //     reaches this threshold waits in the same way, but then continues, unless strandsGarbage
 //     applies.
 //  3. needs.flush: below it, the memtables could not be flushed, so deletes are rejected too. Range
-//     deletes can free whole tables, and may therefore go metadataBytes/2 lower. If the flush does
-//     not fit anyway, deletes continue.
+//     deletes can free whole tables, and may therefore go metadataBytes/2 lower.
+//
+// The reserve holds Needs.Put, so it grows with the memtables before a write is admitted. It
+// shrinks once the load is light.
 //
 // Measuring the space takes system calls. Each measurement therefore grants a write budget
 // (ReserveFS.writeBudget), and only the write that exhausts it measures again.
@@ -49,11 +51,8 @@ const (
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
-	// With at least ampleFreeBytes free, the reserve holds at most BaseReserveBytes plus 1/8 of
-	// the live data, and only a quarter of that share is for rewrites.
+	// With at least ampleFreeBytes free, that part is also limited to 1/32 of the data.
 	ampleFreeBytes = 2 << 30
-	// BaseReserveBytes is the part of that limit that does not depend on the data.
-	BaseReserveBytes = 16 << 20
 	// With less than LowSpaceBytes to spare, the WAL is not preallocated.
 	LowSpaceBytes = 32 << 20
 	// EntryBytes bounds the space that a memtable or a table adds to an operation of a batch.
@@ -73,8 +72,6 @@ type Needs struct {
 	rewrite   int64 // the largest rewrite that a purge may need
 	manifest  int64 // a new manifest and its mirror, and familyBytes
 	stored    int64 // all tables and live blob values
-
-	MaxReserve int64 // the most that the reserve file may hold of these needs
 }
 
 func (n Needs) flush() int64 { return metadataBytes + n.manifest + WithMargin(n.unflushed) }
@@ -86,18 +83,9 @@ func (n Needs) purge() int64 {
 // Put returns the threshold for puts.
 func (n Needs) Put() int64 { return n.purge() + deleteBytes }
 
-// onlyDeletesFit reports whether deletes of the given size fit in the WAL, while the memtables
-// would not fit even without them (see the engine's checkFlushFits). Rejecting the deletes then
-// protects nothing, and they may make the flush small enough.
-func (n Needs) onlyDeletesFit(available, deletes int64) bool {
-	n.unflushed -= deletes
-	return available >= deleteBytes && available+deletes < n.flush()-deleteBytes
-}
-
 // Usage describes the data of a database.
 type Usage struct {
 	Files      TreeSizes
-	Garbage    int64 // the part of Files.Stored that is known to be reclaimable
 	Families   int
 	Memtables  int64 // bytes
 	WALBacklog int64 // bytes that the WAL has yet to write
@@ -105,12 +93,11 @@ type Usage struct {
 
 // needs returns the needs of a database on a disk with the given free space.
 func (u Usage) needs(free int64) Needs {
-	n := Needs{unflushed: u.Memtables, stored: u.Files.Stored, MaxReserve: Unlimited}
+	n := Needs{unflushed: u.Memtables, stored: u.Files.Stored}
 	n.manifest = u.Files.Manifest + familyBytes*int64(u.Families-1)
 	n.rewrite = min(u.Files.LargestTable+u.Files.LargestBlob, maxPurgeBytes)
 	if free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
-		n.MaxReserve = BaseReserveBytes + max(0, n.stored-u.Garbage)/8
 	}
 	return n
 }
@@ -183,9 +170,9 @@ func (s *Accountant) Measure(n int64, shrink bool) (available int64, after Needs
 		needs = after // otherwise the write will be rejected, and must not affect the others
 	}
 	target := needs.Put()
-	limit := needs.MaxReserve
+	limit := int64(Unlimited)
 	if shrink {
-		limit = min(limit, target+backlog)
+		limit = target + backlog
 	} else {
 		target += max(minGrowthBytes, needs.unflushed/4)
 	}
@@ -269,8 +256,7 @@ func (s *Accountant) makeSpace(ctx context.Context, n int64, rep []byte) (err er
 		minFlush, minRatio = 1, 0
 		enough = func(available int64, needs Needs) bool {
 			threshold := s.deleteThreshold.Load()
-			fitsWithoutPurge := available >= needs.flush()+threshold || needs.onlyDeletesFit(available, n)
-			return available >= needs.purge() || (threshold > 0 && fitsWithoutPurge)
+			return available >= needs.purge() || (threshold > 0 && available >= needs.flush()+threshold)
 		}
 		if s.admitIf(n, enough) {
 			return nil
@@ -300,7 +286,7 @@ func (s *Accountant) makeSpace(ctx context.Context, n int64, rep []byte) (err er
 		if rangeDeletes {
 			usable += metadataBytes / 2
 		}
-		cannotFlush := usable < needs.flush() && !needs.onlyDeletesFit(usable, n)
+		cannotFlush := usable < needs.flush()
 		var readers *ReaderUsage
 		if !rangeDeletes && (deletes || available >= needs.Put()) { // a rejected put must not pay for a pass over all tables
 			readers = s.User.ReaderUsage()
@@ -376,12 +362,9 @@ func (s *Accountant) Fits(need int64) (now, alone bool) {
 func (s *Accountant) Room() int64 { return max(0, s.compactionBudget.Load()) / 9 * 8 }
 
 // PurgeBudget returns the bytes that a purge may write. It exceeds the budget of other compactions
-// by metadataBytes, so that a purge still fits when deletes reach needs.purge. It leaves no space
-// for a flush that does not fit anyway.
+// by metadataBytes, so that a purge still fits when deletes reach needs.purge.
 func (s *Accountant) PurgeBudget() int64 {
-	if available, needs := s.Measure(0, false); needs.onlyDeletesFit(available, 0) {
-		return available - needs.manifest - metadataBytes - deleteBytes
-	}
+	s.Measure(0, false)
 	return min(s.compactionBudget.Load(), Unlimited/2) + metadataBytes - s.claimed.Load()
 }
 

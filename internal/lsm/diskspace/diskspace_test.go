@@ -56,11 +56,6 @@ func TestDiskSpaceThresholds(t *testing.T) {
 	}
 }
 
-func TestReserveLimitExcludesGarbage(t *testing.T) {
-	u := Usage{Files: TreeSizes{Stored: 4 << 30}, Garbage: 4<<30 - 16<<20}
-	require.EqualValues(t, 18<<20, u.needs(ampleFreeBytes).MaxReserve)
-}
-
 func TestDiskSpaceClaims(t *testing.T) {
 	s := diskWithSpace(8<<20, nil)
 	check := func(wantAvailable int64, wantFits bool) {
