@@ -87,7 +87,7 @@
 //   - Timers and pacing: maintenance.go, load.go
 //   - Background work: flush.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
 //   - The full disk: full_disk.go
-//   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
+//   - Freeing disk space: obsolete.go, hole_punch.go, garbage_map.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go
 //   - Memory: memory_*.go, block_cache.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill*.go
