@@ -179,7 +179,7 @@ func (f *digestFuzzer) reap() error {
 	return f.r.Reaper.Reap(f.t.Context(), ring.Floor{Epoch: 1}, func([]byte) bool { return true }, func([]byte, core.Record) {})
 }
 
-// update runs a part of UpdateDigests, with writes during one of its scans.
+// update runs a part of DigestTree.Update, with writes during one of its scans.
 func (f *digestFuzzer) update() error {
 	defer func() { f.store.inScan = nil }()
 	f.store.inScan = func() {

@@ -20,6 +20,7 @@ import (
 // The index has a copy of each head, without the values and without the history of its register.
 // It is small enough to stay in the cache, and serves every request that needs no value. The heads
 // remain the only source of truth, so the replica can compute any part of the index again.
+// That can mean reading every value, so the replica serves requests while the index is partial.
 //
 //  1. A store starts without an index, and all of its tokens are unindexed.
 //  2. From the first call of IndexVersions on, each write of a head also writes its entry, in the
