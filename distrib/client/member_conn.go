@@ -37,11 +37,10 @@ func (m memberConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method
 	return conn.NewStream(metadata.AppendToOutgoingContext(ctx, api.NodeHeader, m.name), desc, method, options...)
 }
 
-// isAt reports whether the member has answered at n's address. A node of release 0.2.0 gives no
-// name, so only its advertised address counts.
+// isAt reports whether the member has answered at n's address.
 func (m memberConn) isAt(n *node) bool {
 	name, ok := n.reportedName()
-	return ok && (name == m.name || (name == "" && n == m.advertised))
+	return ok && name == m.name
 }
 
 // connect returns a connection to the member and the options for one call, or a gRPC status.

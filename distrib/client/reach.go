@@ -59,8 +59,8 @@ func (n *node) isUnreached() bool {
 	return !ok
 }
 
-// reportedName returns the name that the server at n.addr has given, which may be empty. ok is
-// false unless a node of the client's cluster has answered there.
+// reportedName returns the name that the server at n.addr has given. ok is false unless a node of
+// the client's cluster has answered there.
 func (n *node) reportedName() (name string, ok bool) {
 	if id := n.identity.Load(); id != nil && id.clusterID == n.client.ClusterID() {
 		return id.name, true

@@ -100,13 +100,12 @@ func TestMemberAtAnotherMembersAddress(t *testing.T) {
 }
 
 // TestDirectoryOfAnotherNode checks that a node refuses another node's store or etcd member without
-// waiting for a peer. The owner must then start, even if its member file has the former name.
+// waiting for a peer. The owner must then start.
 func TestDirectoryOfAnotherNode(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	id, dir := c.nodes["n1"].ClusterID(), filepath.Join(c.dir, "n1")
 	c.stop("n1")
-	member := filepath.Join(dir, "meta", etcdMemberFile)
 	for _, absent := range []string{filepath.Join(dir, "meta"), filepath.Join(dir, "data")} {
 		require.NoError(t, os.Rename(absent, absent+".saved"))
 		o := c.config("n2") // its join address is dead
@@ -117,9 +116,7 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 		require.NoError(t, os.Rename(absent+".saved", absent))
 	}
 
-	require.NoError(t, os.Rename(member, filepath.Join(dir, "meta", "seat")))
 	require.Equal(t, id, c.start("n1").ClusterID())
-	require.FileExists(t, member)
 }
 
 // TestSecondCluster lets n1 lose its disk and create a cluster while the other nodes are down. Both

@@ -170,6 +170,3 @@ func (n *Node) metaDir() string { return filepath.Join(n.cfg.Dir, "meta") }
 
 // checkName refuses a wrong name before the store opens, if the node has an etcd member.
 func (n *Node) checkName(context.Context) error { return meta.CheckOwner(n.metaDir(), n.cfg.Name) }
-
-// claimMetaDir must follow openStore, whose lock keeps other processes out of the directory.
-func (n *Node) claimMetaDir(context.Context) error { return meta.ClaimDir(n.metaDir(), n.cfg.Name) }

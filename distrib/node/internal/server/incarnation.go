@@ -18,8 +18,8 @@ const (
 	helloClockError = 2 * helloTimeout
 )
 
-var errNoUsableTime = errors.New("too few nodes of this release agree on a time after this node's last start: " +
-	"correct the clocks, upgrade a peer, or start etcd and all nodes; if nodes are lost for good, run kvctl cluster recover against this node")
+var errNoUsableTime = errors.New("too few nodes agree on a time after this node's last start: " +
+	"correct the clocks, or start etcd and all nodes; if nodes are lost for good, run kvctl cluster recover against this node")
 
 // decideStart sets s.Decision. It returns a number that the new incarnation must exceed, and the
 // latest replies of the peers.
@@ -88,9 +88,7 @@ func (s *Server) incarnationFloor(v *View, known uint64, replies []*helloReply) 
 	hasRecord := map[string]bool{}
 	for _, h := range replies {
 		hasRecord[h.Self.GetName()] = h.KnownId == self.ID
-		if h.NowMs != 0 { // release 0.2.0 does not report its time
-			clocks[h.Self.GetName()] = h.NowMs
-		}
+		clocks[h.Self.GetName()] = h.NowMs
 	}
 	if now, ok := agreedSeconds(slices.Sorted(maps.Values(clocks))); ok && int64(known) < now && now <= maxIncarnationSeconds {
 		return uint64(now), true

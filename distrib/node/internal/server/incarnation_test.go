@@ -106,7 +106,6 @@ type peerState struct {
 	down       bool
 	known      uint64
 	clockError time.Duration
-	noClock    bool // as in release 0.2.0
 }
 
 // changingPeers has n2 and n3, whose states change at one moment.
@@ -128,11 +127,8 @@ func (p changingPeers) Hello(_ context.Context, addr string, _ *api.HelloRequest
 	if state.down {
 		return nil, "", errors.New("down")
 	}
-	h := &api.HelloResponse{Self: &api.Member{Name: name}, KnownId: 1, KnownIncarnation: state.known}
-	if !state.noClock {
-		h.NowMs = time.Now().Add(state.clockError).UnixMilli()
-	}
-	return h, "", nil
+	now := time.Now().Add(state.clockError)
+	return &api.HelloResponse{Self: &api.Member{Name: name}, KnownId: 1, KnownIncarnation: state.known, NowMs: now.UnixMilli()}, "", nil
 }
 
 // freshMetadata confirms a view that has a revision.
@@ -152,7 +148,9 @@ func TestLossWithoutUsableTime(t *testing.T) {
 	)
 	type peers = [2]peerState
 	down := peerState{down: true}
-	old := func(known uint64) peerState { return peerState{known: known, noClock: true} }
+	wrong := func(known uint64) peerState {
+		return peerState{known: known, clockError: time.Duration(known) * time.Hour}
+	} // no two agree
 	past := peerState{known: 7, clockError: -century}
 	ahead := peerState{known: 7, clockError: century}
 	for name, c := range map[string]struct {
@@ -164,9 +162,9 @@ func TestLossWithoutUsableTime(t *testing.T) {
 	}{
 		"slow clock":               {clockError: -time.Hour, before: peers{{}, down}, after: peers{{}, {known: 7}}, want: afterOneMinute + 1},
 		"fast clock":               {clockError: time.Hour, before: peers{{}, down}, after: peers{{}, {known: 7}}, want: afterOneMinute + 1},
-		"only its own clock":       {revision: 1, before: peers{old(1), down}, after: peers{old(1), old(7)}, want: 8},
-		"forced recovery":          {revision: 1, expelN3: true, before: peers{old(1), down}, want: 2},
-		"neither clocks nor etcd":  {before: peers{old(1), down}, after: peers{old(1), old(7)}},
+		"only its own clock":       {revision: 1, before: peers{wrong(1), down}, after: peers{wrong(1), wrong(7)}, want: 8},
+		"forced recovery":          {revision: 1, expelN3: true, before: peers{wrong(1), down}, want: 2},
+		"neither clocks nor etcd":  {before: peers{wrong(1), down}, after: peers{wrong(1), wrong(7)}},
 		"time before 1970":         {revision: 1, before: peers{past, past}, want: 8},
 		"time too far ahead":       {revision: 1, before: peers{ahead, ahead}, want: 8},
 		"future incarnation":       {revision: 1, before: peers{{known: future}, down}, after: peers{{}, {known: future + 5000}}, want: future + 5001},
@@ -226,7 +224,7 @@ func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := New(Options{
 					Self: n1, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{cached: cluster},
-					Network: intactPeers{changingPeers{after: [2]peerState{{known: 7, noClock: true, down: c.survivors == nil}, {down: true}}}},
+					Network: intactPeers{changingPeers{after: [2]peerState{{known: 7, clockError: time.Hour, down: c.survivors == nil}, {down: true}}}},
 				})
 				s.stored = c.stored
 				s.view.Store(newView(cluster, 0))

@@ -51,23 +51,7 @@ var errDataMissing = errors.New(
 
 var errCorruptMemberFile = errors.New("corrupt etcd member file")
 
-// ClaimDir prepares the member directory dir, which need not exist, for the named node. It renames
-// files that have their former names, and fails if the member belongs to another node. The caller
-// must have exclusive use of dir, and must call ClaimDir before any other function reads dir.
-func ClaimDir(dir, name string) error {
-	for former, file := range map[string]string{"seat": memberFile, "seat.new": pendingMemberFile} {
-		former := filepath.Join(dir, former)
-		if _, err := os.Stat(former); err == nil {
-			if err := errors.Join(os.Rename(former, filepath.Join(dir, file)), vfs.SyncDir(dir)); err != nil {
-				return err
-			}
-		}
-	}
-	return CheckOwner(dir, name)
-}
-
-// CheckOwner fails if the member in dir belongs to another node. It only reads, and may precede
-// ClaimDir.
+// CheckOwner fails if the member in dir belongs to another node. dir need not exist.
 func CheckOwner(dir, name string) error {
 	for _, file := range []string{memberFile, pendingMemberFile} {
 		if t, err := readMemberConfig(filepath.Join(dir, file)); err == nil && t.Name != name {

@@ -31,7 +31,7 @@ const minDelegatedSlots = 256
 // delegateDirty delegates the repair of other nodes' slots, if many slots are dirty. It returns the
 // ranges that the node must repair itself, and reports whether it has delegated all others.
 func (s *Repairer) delegateDirty(ctx context.Context) (kept []ring.Span, all bool) {
-	own := s.keptSlots(s.opts.Dirty.Count() >= s.delegateFrom)
+	own := s.keptSlots(s.opts.Dirty.Count() >= minDelegatedSlots)
 	all = true
 	failed := map[uint64]bool{} // each further request to such a node could cost a timeout
 	for _, r := range s.dirtyChunks(damage.Tokens{wholeRing}.Without(own)) {

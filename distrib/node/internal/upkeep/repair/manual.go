@@ -44,7 +44,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 	}
 	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
 	m := &manualRepair{Repairer: s, send: send, left: tasks, clears: !r.All && s.state().Rebuild == recovery.RebuildNone}
-	m.kept = s.keptSlots(s.opts.Dirty.Count() >= s.delegateFrom || s.state().Rebuild == recovery.RebuildFromAll)
+	m.kept = s.keptSlots(s.opts.Dirty.Count() >= minDelegatedSlots || s.state().Rebuild == recovery.RebuildFromAll)
 	m.progress.TotalRanges = uint64(len(tasks))
 	if m.clears {
 		for _, task := range tasks {

@@ -2,7 +2,6 @@ package repair
 
 import (
 	"context"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -169,10 +168,9 @@ func (c *comparedRanges) nodesAt(token uint64) (nodes []uint64) {
 func TestManualRepairComparesEachRangeOnce(t *testing.T) {
 	c := newCluster(t, 5)
 	n := c.start(1)
-	n.delegateFrom = math.MaxInt
 	compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 	n.opts.Transport = compared
-	require.NoError(t, n.opts.Dirty.MarkRange(wholeRing))
+	require.NoError(t, n.opts.Dirty.MarkRange(n.ownedRanges()...)) // the node would delegate the others
 	want := map[uint64][]ring.Span{}
 	for _, task := range n.repairTasks(false) {
 		for _, id := range task.planned.Nodes {
@@ -192,7 +190,6 @@ func TestManualRepairFollowsTopologyChange(t *testing.T) {
 	}{{3, 6, true}, {4, 6, false}, {6, 4, false}} {
 		c := newCluster(t, tc.before)
 		n := c.start(1)
-		n.delegateFrom = math.MaxInt
 		compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
 		n.opts.Transport = compared
 		require.NoError(t, n.opts.Dirty.MarkRange(wholeRing))

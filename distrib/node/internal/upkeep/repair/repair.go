@@ -111,8 +111,6 @@ type Repairer struct {
 	sched      sched.Scheduler
 	firstEpoch uint64 // the epoch in which the node finished its start
 
-	delegateFrom int // minDelegatedSlots, except in tests
-
 	lastCompletePass atomic.Pointer[pass] // nil until a pass has repaired all dirty slots
 	delegations      atomic.Int64         // the ranges that other nodes have delegated to this one
 
@@ -131,7 +129,7 @@ type Repairer struct {
 
 // New returns a Repairer. It does no background work until the caller runs its Loops.
 func New(opts Options) *Repairer {
-	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Topology().Epoch, delegateFrom: minDelegatedSlots}
+	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Topology().Epoch}
 	s.healer.idle = make(chan struct{}, 1)
 	sched.Notify(s.healer.idle)
 	s.healer.corruptions.Store(opts.Corruptions)
