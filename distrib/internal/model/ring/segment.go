@@ -13,6 +13,10 @@ type Segment struct {
 	Nodes       []uint64 // sorted node IDs
 }
 
+// Span returns the smallest span that contains s. It may share its first and its last value with
+// the spans of the adjacent segments.
+func (s Segment) Span() Span { return Span{First: s.First.Hi, Last: s.Last.Hi} }
+
 // segmentIndex holds all segments, and those of each node.
 type segmentIndex struct {
 	all    []Segment

@@ -29,7 +29,7 @@ func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y re
 		}
 	}
 	for _, g := range placement.ReadRing().Segments() {
-		for _, span := range splitAtCorruption(y, g.Nodes, ring.Span{First: g.First.Hi, Last: g.Last.Hi}) {
+		for _, span := range splitAtCorruption(y, g.Nodes, g.Span()) {
 			if a := affectedRange(v, y, g.Nodes, span); a != nil {
 				r.Ranges = append(r.Ranges, a)
 			}

@@ -24,15 +24,16 @@ type Local struct {
 	Registers bool
 }
 
-// SharedRange is a token range, and the nodes that take part in its exchange.
+// SharedRange is a token range, and nodes that store it.
 type SharedRange struct {
 	ring.Span
 	Nodes []uint64
 }
 
 // Prefetch copies several ranges to o.Local.Node before their exchanges run, so that small ranges
-// share their tables and fsyncs. The ranges must be in ascending order, and the node should have no
-// records between them. Prefetch stops at the first failure, and leaves the rest to the exchanges.
+// share their tables and fsyncs. Each range lists all nodes of its exchange. The ranges must be in
+// ascending order, and the node should have no records between them. Prefetch stops at the first
+// failure, and leaves the rest to the exchanges.
 func Prefetch(ctx context.Context, t core.Transport, ranges []SharedRange, o Options) {
 	if len(ranges) < 2 {
 		return

@@ -182,7 +182,9 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 		}
 		return x.descend(ctx, first, last, false)
 	}
-	var differ []divergentRange
+	// Each element covers one or more subranges whose hashes differ. Its Keys is an upper bound on
+	// the number of keys that any node has in it.
+	var differ []core.RangeHash
 	between := 0 // the keys since the last differing subrange
 	coalesce := slices.Max(held) <= leafKeys || !x.opts.ConcurrentWrites
 	for p, sub := range all[0] {
@@ -198,31 +200,25 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 		}
 		// Coalesce with the previous differing subrange, so that one request lists both and the
 		// keys between them.
-		if n := len(differ); n > 0 && coalesce && differ[n-1].keys+between <= leafKeys {
-			differ[n-1].last, differ[n-1].keys = sub.Last, differ[n-1].keys+between
+		if n := len(differ); n > 0 && coalesce && differ[n-1].Keys+between <= leafKeys {
+			differ[n-1].Last = sub.Last
+			differ[n-1].Keys += between
 		} else {
-			differ = append(differ, divergentRange{sub.First, sub.Last, keys})
+			differ = append(differ, core.RangeHash{First: sub.First, Last: sub.Last, Keys: keys})
 		}
 		between = 0
 	}
 	for _, d := range differ {
-		if d.keys <= leafKeys || d.last-d.first < leafTokens {
-			err = x.repairLeaf(ctx, d.first, d.last)
+		if d.Keys <= leafKeys || d.Last-d.First < leafTokens {
+			err = x.repairLeaf(ctx, d.First, d.Last)
 		} else {
-			err = x.descend(ctx, d.first, d.last, mayCopy)
+			err = x.descend(ctx, d.First, d.Last, mayCopy)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// divergentRange covers one or more subranges whose hashes differ. The keys field is an upper bound
-// on the number of keys that any node has in it.
-type divergentRange struct {
-	first, last uint64
-	keys        int
 }
 
 // forEachNode calls f concurrently for every node and returns the first error.

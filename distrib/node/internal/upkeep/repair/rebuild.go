@@ -272,7 +272,7 @@ func (s *Repairer) ownedRanges() (list []ring.Span) {
 		if i > 0 && g.First == next {
 			list[len(list)-1].Last = g.Last.Hi
 		} else {
-			list = append(list, ring.Span{First: g.First.Hi, Last: g.Last.Hi})
+			list = append(list, g.Span())
 		}
 		next = g.Last.Next()
 	}

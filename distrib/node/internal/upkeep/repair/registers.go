@@ -151,7 +151,7 @@ func exclude(y recovery.Survey, id uint64, err error) {
 func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, y recovery.Survey) {
 	var spans []ring.Span
 	for _, g := range segments {
-		spans = append(spans, ring.Span{First: g.First.Hi, Last: g.Last.Hi})
+		spans = append(spans, g.Span())
 	}
 	meter := s.opts.Meters.Start("registers", damage.Tokens(spans).Share())
 	defer meter.Stop()

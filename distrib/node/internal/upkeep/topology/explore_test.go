@@ -169,8 +169,8 @@ func (x *explorer) addTopology(t *core.Topology, before uint8) uint8 {
 	}
 	e.roles = rolesOf(x.t, t)
 	for _, p := range e.roles.incoming[newcomer] {
-		if p.first <= x.token.Hi && x.token.Hi <= p.last && (t.Change.Stage == core.StageStream || t.Change.Stage == core.StageVerify) {
-			for _, n := range p.from {
+		if p.First <= x.token.Hi && x.token.Hi <= p.Last && (t.Change.Stage == core.StageStream || t.Change.Stage == core.StageVerify) {
+			for _, n := range p.Nodes {
 				e.sources |= 1 << n
 			}
 		}

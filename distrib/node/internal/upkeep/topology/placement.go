@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 )
 
 // Placements caches the rings of recent topologies. A ring of 1,000 nodes takes a fraction of a
@@ -132,9 +133,9 @@ func (p *placement) setMembership() {
 
 // roles describes how a change involves each node. The maps are keyed by node ID.
 type roles struct {
-	incoming  map[uint64][]tokenRange // the ranges that the node gains
-	sources   map[uint64]bool         // the node is an old owner of a range that moves
-	displaced map[uint64]bool         // the node stops being an owner or a fallback of some range
+	incoming  map[uint64][]antientropy.SharedRange // the ranges that the node gains, with their old owners
+	sources   map[uint64]bool                      // the node is an old owner of a range that moves
+	displaced map[uint64]bool                      // the node stops being an owner or a fallback of some range
 }
 
 func computeRoles(old, next *ring.Ring, c *core.Change) (*roles, error) {
@@ -143,11 +144,11 @@ func computeRoles(old, next *ring.Ring, c *core.Change) (*roles, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &roles{incoming: map[uint64][]tokenRange{}, sources: map[uint64]bool{}, displaced: map[uint64]bool{}}
+	r := &roles{incoming: map[uint64][]antientropy.SharedRange{}, sources: map[uint64]bool{}, displaced: map[uint64]bool{}}
 	for _, g := range gains {
 		for _, p := range splitAtWrap(g.Range) {
 			for chunk := range p.Chunks() { // a cluster of one node has a single range
-				r.incoming[g.To] = append(r.incoming[g.To], tokenRange{chunk.First, chunk.Last, g.From})
+				r.incoming[g.To] = append(r.incoming[g.To], antientropy.SharedRange{Span: chunk, Nodes: g.From})
 			}
 		}
 	}

@@ -97,8 +97,8 @@ type Rebalancer struct {
 
 	mu           sync.Mutex // guards the fields below
 	progress     progress
-	ranges       []tokenRange // incoming ranges, indexed like progress.Ranges
-	finishedTask string       // the taskID of the last task that succeeded
+	ranges       []antientropy.SharedRange // incoming ranges, indexed like progress.Ranges
+	finishedTask string                    // the taskID of the last task that succeeded
 	planSizes    planSizeCache
 	reaping      reapProgress
 }

@@ -27,15 +27,6 @@ const (
 	maxRetryDelay = 5 * time.Second
 )
 
-// tokenRange is a range that this node gains in a change. The bounds are inclusive and are the high
-// 64 bits of tokens. The from field lists the old owners.
-type tokenRange struct {
-	first, last uint64
-	from        []uint64
-}
-
-func (p tokenRange) share() float64 { return ring.Span{First: p.first, Last: p.last}.Share() }
-
 // taskID identifies the stage task for t. The ID changes whenever a node must start a new task.
 // Without a change in progress, every epoch has a task of its own.
 func taskID(t *core.Topology) string {
@@ -223,7 +214,7 @@ func (m *Rebalancer) markDirtyAfterDeadRemoval(p *placement) error {
 	var own []ring.Span
 	for _, s := range p.old.SegmentsOf(m.opts.Self) {
 		if s.Nodes[0] == m.opts.Self {
-			own = append(own, ring.Span{First: s.First.Hi, Last: s.Last.Hi})
+			own = append(own, s.Span())
 		}
 	}
 	if err := m.opts.Dirty.MarkRange(own...); err != nil {
@@ -237,7 +228,7 @@ func (m *Rebalancer) markDirtyAfterDeadRemoval(p *placement) error {
 // forEachRange calls do concurrently for each incoming range that is not done yet, and saves the
 // progress after each. A range whose old owners are not ready does not hold up the others.
 // forEachRange returns the error of the first range that has failed.
-func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func(context.Context, tokenRange) (size dataSize, err error)) error {
+func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func(context.Context, antientropy.SharedRange) (size dataSize, err error)) error {
 	var pending []int
 	var owners []uint64
 	work := 0.0
@@ -245,8 +236,8 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 	for i, p := range m.ranges {
 		if !m.progress.isDone(i) {
 			pending = append(pending, i)
-			owners = append(owners, p.from...)
-			work += p.share()
+			owners = append(owners, p.Nodes...)
+			work += p.Share()
 		}
 	}
 	m.mu.Unlock()
@@ -261,13 +252,13 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 	meter := m.opts.Meters.Start(string(t.Change.Stage), work)
 	defer meter.Stop()
 	ready := slices.DeleteFunc(pending, func(i int) bool {
-		for _, id := range m.ranges[i].from {
+		for _, id := range m.ranges[i].Nodes {
 			failures[i] = cmp.Or(failures[i], notReady[id])
 		}
 		return failures[i] != nil
 	})
 	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
-	for _, group := range ring.GroupByChunk(ready, func(i int) uint64 { return m.ranges[i].first }) {
+	for _, group := range ring.GroupByChunk(ready, func(i int) uint64 { return m.ranges[i].First }) {
 		g.Go(func() (err error) {
 			m.prefetch(ctx, t, group)
 			for _, i := range group {
@@ -275,7 +266,7 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 				size, failures[i] = do(ctx, m.ranges[i])
 				switch {
 				case failures[i] == nil:
-					meter.Add(m.ranges[i].share(), size.Bytes)
+					meter.Add(m.ranges[i].Share(), size.Bytes)
 					err = m.finishRange(i, size)
 				case errors.Is(failures[i], core.ErrDiskFull): // the other ranges would be fetched in vain
 					err = failures[i]
@@ -307,7 +298,7 @@ func (m *Rebalancer) prefetch(ctx context.Context, t *core.Topology, indexes []i
 	var ranges []antientropy.SharedRange
 	for _, i := range indexes {
 		p := m.ranges[i]
-		ranges = append(ranges, antientropy.SharedRange{Span: ring.Span{First: p.first, Last: p.last}, Nodes: append([]uint64{m.opts.Self}, p.from...)})
+		ranges = append(ranges, antientropy.SharedRange{Span: p.Span, Nodes: append([]uint64{m.opts.Self}, p.Nodes...)})
 	}
 	antientropy.Prefetch(ctx, m.opts.Transport, ranges, antientropy.Options{
 		Sync: core.SyncLater, Throttle: m.opts.Pacer.Throttle, Scheduler: m.opts.Scheduler, Local: m.local(),
@@ -349,16 +340,16 @@ func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []ui
 // stream copies the records and the registers of a range from its old owners. It returns the size
 // of the range. It fails while an old owner is rebuilding, because no later stage copies the
 // registers that this owner restores.
-func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, err error) {
+func (m *Rebalancer) stream(ctx context.Context, p antientropy.SharedRange) (size dataSize, err error) {
 	size, _, err = m.fetchRecords(ctx, p)
 	// The copy of the registers is safe because, by the time they are read, the old owners no
 	// longer accept requests from before the change.
 	copier := antientropy.RegisterCopier{
 		Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.opts.Pacer.Throttle,
 	}
-	for _, from := range p.from {
+	for _, from := range p.Nodes {
 		if err == nil {
-			_, err = copier.Copy(ctx, from, core.KeysRequest{First: p.first, Last: p.last, Source: core.FromComplete})
+			_, err = copier.Copy(ctx, from, core.KeysRequest{First: p.First, Last: p.Last, Source: core.FromComplete})
 		}
 	}
 	return size, err
@@ -366,7 +357,7 @@ func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, e
 
 // verify repeats the exchange for a range until it finds no difference, at most maxVerifyPasses
 // times. It returns the size of the range.
-func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, err error) {
+func (m *Rebalancer) verify(ctx context.Context, p antientropy.SharedRange) (size dataSize, err error) {
 	m.mu.Lock()
 	streamed := m.progress.Streamed
 	m.mu.Unlock()
@@ -388,8 +379,8 @@ func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, e
 
 // fetchRecords gives this node the records of the old owners, whose disks may be full. It returns
 // the size of the range on the node that had the most of it, and whether any record was sent.
-func (m *Rebalancer) fetchRecords(ctx context.Context, p tokenRange) (size dataSize, differed bool, err error) {
-	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from, m.local())
+func (m *Rebalancer) fetchRecords(ctx context.Context, p antientropy.SharedRange) (size dataSize, differed bool, err error) {
+	r, err := m.exchange(ctx, p.First, p.Last, p.Nodes, p.Nodes, m.local())
 	return dataSize{r.RangeKeys, r.RangeBytes}, r.Sent > 0, err
 }
 
