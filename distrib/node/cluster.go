@@ -30,7 +30,7 @@ func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingRes
 	response := ringToAPI(s.view().Topology, r.KnownEpoch)
 	response.Node = s.cfg.Name
 	for _, m := range response.Members { // the topology lags while etcd is unavailable
-		if addr, ok := s.server.AddrOf(m.Id); ok {
+		if addr, ok := s.server.Peers.AddrOf(m.Id); ok {
 			m.Addr = addr
 		}
 	}

@@ -42,7 +42,7 @@ func (c consoleNode) Now() time.Time {
 }
 
 func (c consoleNode) Query(ctx context.Context, q *query.Request) (*query.Response, error) {
-	addr, known := c.n.server.AddrOf(q.GetCallee())
+	addr, known := c.n.server.Peers.AddrOf(q.GetCallee())
 	if !known {
 		return nil, status.Error(codes.Unavailable, "the node has no address")
 	}

@@ -136,7 +136,7 @@ func TestDamagedTail(t *testing.T) {
 		_, err := c.nodes["n2"].server.Rebalancer.Plan(t.Context(), removal)
 		return err != nil && strings.Contains(err.Error(), "n2 is still rebuilding from n1")
 	})
-	report, err := c.nodes["n2"].server.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n1"}})
+	report, err := c.nodes["n2"].server.Recoverer.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n1"}})
 	require.NoError(t, err)
 	require.Empty(t, report.Emptied)
 	require.NotEmpty(t, report.Ranges, "n1 and the tail may have had the only copies of a write")

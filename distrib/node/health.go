@@ -60,19 +60,19 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.NotServing, "the node has left the cluster and can be stopped")
 		return list
 	}
-	for _, p := range n.storage.Load().problems(s.Repairer.StorageHealth(), s.StoreSpeed(), n.reserve.Full(), n.cfg.RepairInterval, time.Now()) {
+	for _, p := range n.storage.Load().problems(s.Repairer.StorageHealth(), s.StoreMonitor.Speed(), n.reserve.Full(), n.cfg.RepairInterval, time.Now()) {
 		list = append(list, p.On(n.cfg.Name))
 	}
 	if err := n.clockError(); err != nil {
 		add(health.ClockSkewed, "%v", err)
 	}
-	if detail := s.Conflict(); detail != "" {
+	if detail := s.Peers.Conflict(); detail != "" {
 		add(health.ClusterConflict, "%s", detail)
 	}
 	if s.CreatesClusterIfEmptied() && len(s.View().Members) > 1 {
 		add(health.JoinMissing, "with bootstrap-expect 1 and no other node in join, the node would create a new cluster if its disk were emptied")
 	}
-	if err := cmp.Or(s.EtcdWait(), n.metadataError()); err != nil {
+	if err := cmp.Or(s.EtcdGate.Reason(), n.metadataError()); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
 	} else if n.meta.store.Joining(n.etcdCandidates(s.View().Topology)) {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
@@ -87,7 +87,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.RepairPending, "the node has yet to repair %d of 65536 slots, whose replicas may differ", s.Dirty.Count())
 	}
 	var targets []string
-	for _, id := range s.PendingHintTargets() {
+	for _, id := range s.HintSender.PendingTargets() {
 		targets = append(targets, s.NameOf(id))
 	}
 	if len(targets) > 0 {
@@ -138,7 +138,7 @@ func (n *Node) clusterState() health.Cluster {
 			node.Versions = version.Supported()
 			node.Problems = n.ownProblems()
 		} else if i, found := slices.BinarySearchFunc(peers, m.ID, func(p core.Peer, id uint64) int { return cmp.Compare(p.Node, id) }); found {
-			node.SetPeer(peers[i], s.LastIncarnation(m))
+			node.SetPeer(peers[i], s.Peers.LastIncarnation(m))
 		}
 		if m.ID != s.Self().ID && t.IsRevoked(m) { // a revoked node lacks the gossip key, so it cannot report this
 			node.Liveness, node.Reason = core.Down, "its certificate is revoked"

@@ -92,10 +92,10 @@ func TestMemberAtAnotherMembersAddress(t *testing.T) {
 
 	q := &api.StageRequest{ClusterId: n1.ClusterID()}
 	c.eventually("n3 answers for itself", func() bool {
-		_, err := n1.server.QueryStage(t.Context(), n3, q)
+		_, err := n1.server.Peers.QueryStage(t.Context(), n3, q)
 		return err == nil
 	})
-	_, err := n1.server.QueryStage(t.Context(), n2, q)
+	_, err := n1.server.Peers.QueryStage(t.Context(), n2, q)
 	require.ErrorContains(t, err, "now belongs to node n3")
 }
 

@@ -116,7 +116,7 @@ func TestSettingsReachLimiters(t *testing.T) {
 			"store.opts.VerifyRate":                 o.ScrubRate,
 			"server.Service.opts.Memory.capacity":   o.MaxOperationBytes,
 			"redis.server.opts.Memory.capacity":     o.MaxOperationBytes,
-			"server.peers.opts.MaxQueuedBytes":      o.MaxOperationBytes * 4 / 3,
+			"server.transport.opts.MaxQueuedBytes":  o.MaxOperationBytes * 4 / 3,
 			"peers.pool.limits.MaxQueuedBytes":      o.MaxOperationBytes * 4 / 3,
 			"peers.pool.limits.MaxQueued":           calls,
 			"listener.limits.CallBytes":             calls * service.CallBytes,

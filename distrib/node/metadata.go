@@ -30,7 +30,7 @@ func (m *metaClient) options() meta.Options {
 	return meta.Options{
 		Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, Security: n.cfg.security, Logger: n.cfg.Logger,
 		Address:  meta.Address{ListenHost: n.listenHost, Host: host, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort},
-		Reported: n.server.EtcdMembers,
+		Reported: n.server.Peers.EtcdMembers,
 	}
 }
 

@@ -90,7 +90,7 @@ func (n *Node) awaitNodes(ctx context.Context, v *server.View, others []core.Mem
 	ctx, cancel := context.WithTimeout(ctx, server.PropagationTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch}
-	return n.server.AwaitEpoch(ctx, others, q, (*api.StageResponse).GetEpoch)
+	return n.server.Peers.AwaitEpoch(ctx, others, q, (*api.StageResponse).GetEpoch)
 }
 
 func namespaceToAPI(n core.Namespace) *api.Namespace {

@@ -64,7 +64,7 @@ func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, er
 func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: &s.Handler, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
+		Self: n.identity, Local: &s.Handler, Addr: s.Peers.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions, MaxQueuedBytes: n.cfg.peerBytes(),
 	})
 	n.onClose(func() error {
@@ -81,7 +81,7 @@ func (n *Node) registerServices() {
 	n.peers = transport.NewServer(transport.ServerOptions{
 		Self: n.identity, Versions: n.peerVersions, Handler: &s.Handler, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
-		OnRangeHashes: s.OnRangeHashes, OnWrite: s.OnWrite, OnLearn: s.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
+		OnRangeHashes: s.DirtyMarker.OnRangeHashes, OnWrite: s.DirtyMarker.OnWrite, OnLearn: s.DirtyMarker.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
 		Limits: transport.Limits{MaxQueued: max(n.cfg.MaxOperations, minCalls), MaxQueuedBytes: n.cfg.peerBytes()},
 	})
 	n.peers.Register(n.grpc)
@@ -90,7 +90,7 @@ func (n *Node) registerServices() {
 	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
 	peerpb.RegisterFlushesServer(n.grpc, flushServer{n: n})
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
-	api.RegisterRecoveryServer(n.grpc, s)
+	api.RegisterRecoveryServer(n.grpc, s.Recoverer)
 	api.RegisterKVServer(n.grpc, &n.kv)
 	api.RegisterBackupServer(n.grpc, &s.Backup)
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})

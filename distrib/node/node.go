@@ -440,7 +440,7 @@ func (n *Node) listen(ctx context.Context) error {
 	n.onClose(func() error {
 		n.grpc.Stop()
 		n.peers.Close()
-		n.server.AwaitDirtyMarks()
+		n.server.DirtyMarker.Wait()
 		n.serving.Wait()
 		return nil
 	})

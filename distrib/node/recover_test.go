@@ -61,7 +61,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 
 	var report *api.RecoverResponse
 	c.eventually("n1 has reconnected to n2", func() bool {
-		report, err = n1.Recover(t.Context(), &api.RecoverRequest{})
+		report, err = n1.Recoverer.Recover(t.Context(), &api.RecoverRequest{})
 		return err == nil || !strings.Contains(err.Error(), "no answer from n2")
 	})
 	require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestRecoverDuringChange(t *testing.T) {
 			}
 			c.crash("n2")
 
-			report, err := n4.server.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n2", "n3"}})
+			report, err := n4.server.Recoverer.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n2", "n3"}})
 			require.NoError(t, err)
 			require.NotEmpty(t, report.Ranges)
 			require.Equal(t, members, c.members("n4"))
@@ -134,7 +134,7 @@ func TestRecoverWithExternalEtcd(t *testing.T) {
 	c.crash("n3")
 	require.NoError(t, etcd.Close())
 	request := &api.RecoverRequest{Lost: []string{"n3"}}
-	_, err := c.nodes["n1"].server.Recover(t.Context(), request)
+	_, err := c.nodes["n1"].server.Recoverer.Recover(t.Context(), request)
 	require.ErrorContains(t, err, "restore the quorum of the external etcd")
 
 	startEtcd()
@@ -142,7 +142,7 @@ func TestRecoverWithExternalEtcd(t *testing.T) {
 		c.stop(name)
 		c.start(name)
 	}
-	report, err := c.nodes["n1"].server.Recover(t.Context(), request)
+	report, err := c.nodes["n1"].server.Recoverer.Recover(t.Context(), request)
 	require.NoError(t, err)
 	require.True(t, report.NewMetadata)
 	c.eventually("n3 is removed", func() bool { return len(c.nodes["n2"].view().Topology.Members) == 2 })
@@ -181,7 +181,7 @@ func TestRecoverRolledBackEtcd(t *testing.T) {
 	require.ErrorContains(t, err, rolledBack)
 	c.put("n2", "key", "value", nil)
 
-	report, err := c.nodes["n3"].server.Recover(ctx, &api.RecoverRequest{})
+	report, err := c.nodes["n3"].server.Recoverer.Recover(ctx, &api.RecoverRequest{})
 	require.NoError(t, err)
 	require.True(t, report.NewMetadata)
 	require.Empty(t, report.Ranges)

@@ -49,7 +49,7 @@ func (n flushCluster) Nodes() (self uint64, others []uint64) {
 }
 
 func (n flushCluster) Send(ctx context.Context, to uint64, q resp.Announcement) (resp.Answer, error) {
-	addr, known := n.server.AddrOf(to)
+	addr, known := n.server.Peers.AddrOf(to)
 	if !known || n.server.Gossip.Liveness(to) == core.Down {
 		return resp.Answer{}, core.ErrUnreachable
 	}

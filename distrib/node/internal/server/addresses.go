@@ -104,17 +104,17 @@ func (b *addressBook) lastStart(m core.Member) core.Member {
 
 // LastIncarnation returns the incarnation of the latest start of m that this node knows of. Gossip
 // may still carry the state of an earlier one.
-func (s *Server) LastIncarnation(m core.Member) uint64 {
-	return max(m.Incarnation, s.book.lastStart(m).Incarnation)
+func (p *PeerClient) LastIncarnation(m core.Member) uint64 {
+	return max(m.Incarnation, p.book.lastStart(m).Incarnation)
 }
 
 // AddrOf returns the current gRPC address of a node, which the topology may not have yet.
-func (s *Server) AddrOf(id uint64) (addr string, ok bool) {
-	m, ok := s.View().Members[id]
-	if id == s.Self().ID {
-		return s.Self().Addr, ok
+func (p *PeerClient) AddrOf(id uint64) (addr string, ok bool) {
+	m, ok := p.node.View().Members[id]
+	if id == p.node.Self().ID {
+		return p.node.Self().Addr, ok
 	}
-	if last := s.book.lastStart(m); last.Incarnation > m.Incarnation {
+	if last := p.book.lastStart(m); last.Incarnation > m.Incarnation {
 		return last.Addr, ok
 	}
 	return m.Addr, ok
@@ -122,10 +122,10 @@ func (s *Server) AddrOf(id uint64) (addr string, ok bool) {
 
 // EtcdMembers returns the etcd members that the other nodes have reported. It may be called at any
 // time.
-func (s *Server) EtcdMembers() (list []core.EtcdMember) {
-	s.book.mu.Lock()
-	defer s.book.mu.Unlock()
-	for _, c := range s.book.contacts {
+func (p *PeerClient) EtcdMembers() (list []core.EtcdMember) {
+	p.book.mu.Lock()
+	defer p.book.mu.Unlock()
+	for _, c := range p.book.contacts {
 		if c.etcd.PeerURL != "" {
 			list = append(list, c.etcd)
 		}

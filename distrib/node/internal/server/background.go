@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
@@ -26,19 +27,19 @@ func (s *Server) startBackground() {
 			s.opts.Logger.Info("could not start the join of this node; will retry", "error", err)
 		}
 	})
-	s.Every(s.topologyWake, s.syncWithPeers)
-	s.Every(s.hintsWake, s.hintDelivery())
+	s.Every(s.topologyWake, s.peerSync.step)
+	s.Every(s.hintsWake, s.HintSender.step)
 	s.Every(nil, s.publishStart)
 	s.Every(nil, s.confirmMissedDrops)
 	if s.opts.WriteDelay != nil {
-		s.Every(nil, s.monitorStore())
+		s.Every(nil, func(context.Context) { s.StoreMonitor.update(s.opts.WriteDelay(), s.Gossip, s.View(), s.state.publish) })
 	}
-	if s.EtcdWait() != nil {
+	if s.EtcdGate.Reason() != nil {
 		s.Every(nil, s.pollEtcdMembers())
 	}
 	s.Every(nil, func(context.Context) {
-		s.logError("failed to persist the hybrid logical clock", s.Clock.ExtendCeiling())
-		s.logError("failed to drop unused write intents", s.Dirty.AgeIntents())
+		logError(s.opts.Logger, "failed to persist the hybrid logical clock", s.Clock.ExtendCeiling())
+		logError(s.opts.Logger, "failed to drop unused write intents", s.Dirty.AgeIntents())
 		s.Service.DropOldCopies()
 		if s.HasLeft() {
 			unwatch()
@@ -59,7 +60,7 @@ func (s *Server) startReclaiming() {
 	for _, step := range []func(context.Context) error{r.BuildIndex, r.DropExpired, r.DeleteOrphans} {
 		s.Every(nil, func(ctx context.Context) {
 			if err := step(ctx); err != nil && ctx.Err() == nil {
-				s.logError("failed to reclaim space; will retry", err)
+				logError(s.opts.Logger, "failed to reclaim space; will retry", err)
 				_ = sched.Sleep(ctx, s.sched, reclaimRetryWait) // the loop checks ctx
 			}
 		})
@@ -88,16 +89,16 @@ func (s *Server) Every(wake <-chan struct{}, f func(ctx context.Context)) {
 }
 
 // logError logs err at error level, unless it is nil or due to corruption, which the healer logs.
-func (s *Server) logError(msg string, err error) {
+func logError(logger *slog.Logger, msg string, err error) {
 	if err != nil && !errors.Is(err, core.ErrDamaged) {
-		s.opts.Logger.Error(msg, "error", err)
+		logger.Error(msg, "error", err)
 	}
 }
 
 // onTopology handles a topology from the metadata store or from a peer.
 func (s *Server) onTopology(t *core.Topology, revision int64) {
 	before := s.View()
-	s.logError("failed to adopt a new topology", s.setView(t, revision))
+	logError(s.opts.Logger, "failed to adopt a new topology", s.setView(t, revision))
 	if s.View() != before {
 		sched.Notify(s.topologyWake) // gossip the new epoch promptly, because other nodes wait for it
 	}

@@ -128,10 +128,10 @@ func (s *Server) meet(ctx context.Context) (replies []*helloReply, founders []co
 	}
 	notBefore := s.sched.Now().Add(s.opts.BootstrapWait)
 	for attempt := 0; ; attempt++ {
-		listed, failed := s.helloAll(ctx, s.peerAddrs(nil), "", false)
+		listed, failed := s.Peers.helloAll(ctx, s.Peers.peerAddrs(nil), "", false)
 		replies, err = oneCluster(listed)
 		if len(replies) == 0 && err == nil && expect > 0 {
-			callers, _ := s.helloAll(ctx, s.election.callerAddrs(), "", false) // decide reports silent callers
+			callers, _ := s.Peers.helloAll(ctx, s.election.callerAddrs(), "", false) // decide reports silent callers
 			replies, err = oneCluster(callers)
 		}
 		switch {
@@ -162,7 +162,7 @@ func (s *Server) meet(ctx context.Context) (replies []*helloReply, founders []co
 // CreatesClusterIfEmptied reports whether the node's settings would let it create a cluster on an
 // empty directory without asking any other node. An external etcd would still name the old cluster.
 func (s *Server) CreatesClusterIfEmptied() bool {
-	return s.opts.BootstrapExpect == 1 && len(s.peerAddrs(nil)) == 0 && !s.opts.ExternalEtcd
+	return s.opts.BootstrapExpect == 1 && len(s.Peers.peerAddrs(nil)) == 0 && !s.opts.ExternalEtcd
 }
 
 func (s *Server) errNoCluster() error {

@@ -228,17 +228,17 @@ func TestEmptyNodeFindsItsCluster(t *testing.T) {
 		}},
 		{desc: "a member calls", spec: "a:1:", cluster: "old", setup: func(t *testing.T, b *switchboard) {
 			s := b.member(t, "b", "old", "a", "b")
-			time.AfterFunc(2*time.Second, func() { s.helloAll(t.Context(), []string{"a"}, "old", false) })
+			time.AfterFunc(2*time.Second, func() { s.Peers.helloAll(t.Context(), []string{"a"}, "old", false) })
 		}},
 		{desc: "a member calls and then fails", spec: "a:1:", failure: "know this node as a member", setup: func(t *testing.T, b *switchboard) {
 			s := b.member(t, "b", "old", "a", "b")
 			b.servers.Delete("b")
-			time.AfterFunc(2*time.Second, func() { s.helloAll(t.Context(), []string{"a"}, "old", false) })
+			time.AfterFunc(2*time.Second, func() { s.Peers.helloAll(t.Context(), []string{"a"}, "old", false) })
 		}},
 		{desc: "a member calls for another node", spec: "a:1:", cluster: "new", setup: func(t *testing.T, b *switchboard) {
 			s := b.member(t, "b", "old", "z", "b")
 			s.View().Topology.Members[0].Addr = "a"
-			time.AfterFunc(2*time.Second, func() { s.helloAll(t.Context(), []string{"a"}, "old", false) })
+			time.AfterFunc(2*time.Second, func() { s.Peers.helloAll(t.Context(), []string{"a"}, "old", false) })
 		}},
 	} {
 		t.Run(c.desc, func(t *testing.T) {
@@ -268,25 +268,25 @@ func TestAddressesSpreadWithoutMetadata(t *testing.T) {
 	for i, name := range []string{"a", "b", "c"} {
 		s := b.member(t, name, "old", "a", "b", "c")
 		b.servers.Delete(name)
-		s.opts.Join, s.opts.Self.Addr = []string{"new-a"}, "new-"+name
+		s.Peers.join = []string{"new-a"}
 		s.self.Store(&core.Member{ID: uint64(i + 1), Name: name, Addr: "new-" + name, Incarnation: 2})
 		b.servers.Store("new-"+name, s)
 		servers = append(servers, s)
 	}
 	for range 2 {
 		for _, s := range servers {
-			s.helloAll(t.Context(), s.peerAddrs(s.View().Topology), "old", false)
+			s.Peers.helloAll(t.Context(), s.Peers.peerAddrs(s.View().Topology), "old", false)
 		}
 	}
 	for _, s := range servers {
 		_, err := s.Hello(t.Context(), &api.HelloRequest{ClusterId: "old", Self: &api.Member{Name: "c", Addr: "impostor"}})
 		require.NoError(t, err)
 		for id, want := range map[uint64]string{1: "new-a", 2: "new-b", 3: "new-c"} {
-			got, _ := s.AddrOf(id)
+			got, _ := s.Peers.AddrOf(id)
 			require.Equal(t, want, got, "on node %s", s.Self().Name)
 		}
 	}
-	_, _, err := servers[0].partitionNodes(t.Context(), servers[0].View(), []string{"b"})
+	_, _, err := servers[0].Recoverer.partitionNodes(t.Context(), servers[0].View(), []string{"b"})
 	require.ErrorContains(t, err, "node b is running at new-b", "a forced recovery must find a node that has moved")
 }
 
@@ -297,20 +297,20 @@ func TestConflict(t *testing.T) {
 		var b switchboard
 		survivor := b.member(t, "b", "old", "a", "b")
 		call := func() {
-			_, err := survivor.hello(t.Context(), "a", "old", false)
+			_, err := survivor.Peers.hello(t.Context(), "a", "old", false)
 			require.ErrorContains(t, err, "this is cluster new")
 		}
 		stranger := b.member(t, "x", "new", "x")
 		b.servers.Store("a", stranger)
 		call()
-		require.Empty(t, survivor.Conflict()+stranger.Conflict())
+		require.Empty(t, survivor.Peers.Conflict()+stranger.Peers.Conflict())
 
 		founder := b.member(t, "a", "new", "a")
 		call()
-		require.Equal(t, "a at a runs in another cluster", survivor.Conflict())
-		require.Equal(t, "b at b expects a in another cluster, old", founder.Conflict())
+		require.Equal(t, "a at a runs in another cluster", survivor.Peers.Conflict())
+		require.Equal(t, "b at b expects a in another cluster, old", founder.Peers.Conflict())
 		time.Sleep(conflictMemory)
-		require.Empty(t, survivor.Conflict()+founder.Conflict())
+		require.Empty(t, survivor.Peers.Conflict()+founder.Peers.Conflict())
 	})
 }
 

@@ -18,7 +18,7 @@ func (s *Server) newClockMonitor() *clockoffset.Monitor {
 		Read:      func() (time.Time, time.Duration) { return s.opts.Now(), s.sched.Now().Sub(start) },
 		MaxOffset: s.opts.MaxClockOffset, Peers: s.clockPeers, Logger: s.opts.Logger,
 		Send: func(node uint64, done func(core.ClockReply, error)) {
-			s.peers.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(r core.ClockReply, err error) {
+			s.transport.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(r core.ClockReply, err error) {
 				// Gossip takes seconds to notice a restart. A node that has come back empty must
 				// hear from its cluster before it creates a new one.
 				if err != nil && s.peerSync.failedProbe.Swap(node) == 0 && s.Gossip.Liveness(node) != core.Down {
@@ -28,15 +28,6 @@ func (s *Server) newClockMonitor() *clockoffset.Monitor {
 			})
 		},
 	})
-}
-
-// versionTime returns the time for topology.RaiseVersions. It prefers the cluster's time, because a
-// later restore could not outrun the versions from a clock that is ahead.
-func (s *Server) versionTime() time.Time {
-	if measured, err := s.Time.Measured(); err == nil {
-		return measured.Latest
-	}
-	return s.Time.Wall()
 }
 
 // clockPeers returns other members in the order of their IDs, starting after this node's, so that

@@ -21,18 +21,18 @@ type conflict struct {
 }
 
 // noteConflict records and logs a conflict.
-func (s *Server) noteConflict(format string, args ...any) {
-	c := &conflict{fmt.Sprintf(format, args...), s.sched.Now()}
-	s.conflict.Store(c)
-	s.opts.Logger.Error(
+func (p *PeerClient) noteConflict(format string, args ...any) {
+	c := &conflict{fmt.Sprintf(format, args...), p.sched.Now()}
+	p.conflict.Store(c)
+	p.logger.Error(
 		"two clusters claim the same node; if it lost its disk and created a cluster by mistake, stop it, move its directory aside and start it with --join",
 		"detail", c.detail)
 }
 
 // Conflict describes a node that both this cluster and another one count as their member. It
 // returns "" if this node has seen none recently.
-func (s *Server) Conflict() string {
-	if c := s.conflict.Load(); c != nil && s.sched.Now().Sub(c.at) < conflictMemory {
+func (p *PeerClient) Conflict() string {
+	if c := p.conflict.Load(); c != nil && p.sched.Now().Sub(c.at) < conflictMemory {
 		return c.detail
 	}
 	return ""

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -152,28 +154,42 @@ func eachKey(decisions []byte, f func(key []byte)) {
 	}
 }
 
+// DirtyMarker marks the keys whose replicas may differ. It implements steps 1 and 6.
+type DirtyMarker struct {
+	dirty  *antientropy.DirtySet // set by Start
+	sched  sched.Scheduler
+	logger *slog.Logger
+
+	repairs antientropy.RepairTracker
+	marks   sched.WaitGroup // goroutines started by OnWrite
+}
+
 // OnRangeHashes records that a peer has started to repair a range on this node.
-func (s *Server) OnRangeHashes(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
-	s.repairs.RecordRepair(from, sent, r.First, r.Last)
+func (m *DirtyMarker) OnRangeHashes(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
+	m.repairs.RecordRepair(from, sent, r.First, r.Last)
 }
 
 // OnWrite is called after a write or a Paxos request from a peer has been applied. It marks the key
 // dirty if that peer's repair of the range may have missed the write.
-func (s *Server) OnWrite(from uint64, sent core.NodeTime, key []byte) {
-	if len(key) > 0 && s.repairs.MayHaveMissed(from, sent, key) {
+func (m *DirtyMarker) OnWrite(from uint64, sent core.NodeTime, key []byte) {
+	if len(key) > 0 && m.repairs.MayHaveMissed(from, sent, key) {
 		key := bytes.Clone(key)
-		s.dirtyMarks.Go(s.sched, func() { s.markDirty(key) }) // the caller must not block
+		m.marks.Go(m.sched, func() { m.mark(key) }) // the caller must not block
 	}
 }
 
 // OnLearn is like OnWrite, for decisions.
-func (s *Server) OnLearn(from uint64, sent core.NodeTime, decisions []byte) {
-	if s.repairs.RepairedSince(from, sent) {
-		eachKey(decisions, func(key []byte) { s.OnWrite(from, sent, key) })
+func (m *DirtyMarker) OnLearn(from uint64, sent core.NodeTime, decisions []byte) {
+	if m.repairs.RepairedSince(from, sent) {
+		eachKey(decisions, func(key []byte) { m.OnWrite(from, sent, key) })
 	}
 }
 
-// markDirty records that the replicas of key may differ.
-func (s *Server) markDirty(key []byte) {
-	s.logError("failed to mark a key's range dirty; its replicas may differ", s.Dirty.Mark(ring.TokenOf(key).Hi))
+// mark records that the replicas of key may differ.
+func (m *DirtyMarker) mark(key []byte) {
+	logError(m.logger, "failed to mark a key's range dirty; its replicas may differ", m.dirty.Mark(ring.TokenOf(key).Hi))
 }
+
+// Wait waits for the writes to the store that finished peer requests have left behind. Call it
+// before closing the store.
+func (m *DirtyMarker) Wait() { m.marks.Wait(m.sched) }

@@ -42,10 +42,18 @@ func (allUp) Liveness(uint64) core.Liveness { return core.Up }
 func (allUp) Members() []core.Peer          { return nil }
 func (allUp) Observe(uint64, error)         {}
 
-// connectedServer returns a server in a cluster of n1 and n2. Its background loops do not run.
+// connectedServer returns a server in a cluster of n1 and n2. Its background loops do not run. If
+// network is also a Metadata or a Gossip, the server uses it as such.
 func connectedServer(t *testing.T, self core.Member, network Network) *Server {
-	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network, Metadata: downMetadata{}, HintRate: 1 << 30})
-	s.Gossip, s.actorEpochs = allUp{}, &replica.ActorEpochs{}
+	metadata, ok := network.(Metadata)
+	if !ok {
+		metadata = downMetadata{}
+	}
+	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network, Metadata: metadata, HintRate: 1 << 30})
+	if s.Gossip, ok = network.(Gossip); !ok {
+		s.Gossip = allUp{}
+	}
+	s.actorEpochs = &replica.ActorEpochs{}
 	var err error
 	s.Recovery, err = recovery.OpenTracker(s.Store())
 	require.NoError(t, errors.Join(err, s.setView(twoNodes(), 0), s.openStorage(), s.connectComponents()))
@@ -56,13 +64,13 @@ func connectedServer(t *testing.T, self core.Member, network Network) *Server {
 func TestLateCommitIsMarked(t *testing.T) {
 	s := connectedServer(t, n1, slowNetwork{})
 	decisions := register.AppendDecisions(nil, []register.Decision{{Key: []byte("k"), Ballot: register.Ballot{Time: 1}}})
-	s.OnRangeHashes(2, core.NodeTime{Incarnation: 2}, &core.RangeHashesRequest{Last: math.MaxUint64})
+	s.DirtyMarker.OnRangeHashes(2, core.NodeTime{Incarnation: 2}, &core.RangeHashesRequest{Last: math.MaxUint64})
 	for _, c := range []struct {
 		incarnation uint64
 		dirty       int
 	}{{2, 0}, {1, 1}} {
-		s.OnLearn(2, core.NodeTime{Incarnation: c.incarnation, Uptime: time.Hour}, decisions)
-		s.AwaitDirtyMarks()
+		s.DirtyMarker.OnLearn(2, core.NodeTime{Incarnation: c.incarnation, Uptime: time.Hour}, decisions)
+		s.DirtyMarker.Wait()
 		require.Equal(t, c.dirty, s.Dirty.Count(), "commit from incarnation %d", c.incarnation)
 	}
 }

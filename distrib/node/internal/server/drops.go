@@ -42,7 +42,7 @@ func (s *Server) awaitPersisted(ctx context.Context, t *core.Topology) (unconfir
 	ctx, cancel := s.sched.WithTimeout(ctx, PropagationTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch, PersistTopology: true}
-	return s.AwaitEpoch(ctx, slices.Concat(t.Members, t.Joining), q, (*api.StageResponse).GetEpoch)
+	return s.Peers.AwaitEpoch(ctx, slices.Concat(t.Members, t.Joining), q, (*api.StageResponse).GetEpoch)
 }
 
 // ConfirmDrops performs step 2 for the node's current topology. It returns the names of the nodes

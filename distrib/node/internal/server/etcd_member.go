@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
@@ -50,33 +52,43 @@ func checkEtcdMajority(self string, t *core.Topology, replies []*helloReply) err
 		len(answered)+len(silent), strings.Join(silent, ", "))
 }
 
-// EtcdWait returns the reason why the node is holding back its etcd member, or nil if it is not.
-func (s *Server) EtcdWait() error {
-	if reason := s.etcdWait.Load(); reason != nil && s.opts.Metadata.Held() {
+// EtcdGate holds back the node's etcd member until a majority of the members has answered.
+type EtcdGate struct {
+	name     string // of this node
+	external bool   // Options.ExternalEtcd
+	metadata Metadata
+	logger   *slog.Logger
+
+	reason atomic.Pointer[error] // the latest reason to hold the member, or nil
+}
+
+// Reason returns the reason why the node is holding back its etcd member, or nil if it is not.
+func (g *EtcdGate) Reason() error {
+	if reason := g.reason.Load(); reason != nil && g.metadata.Held() {
 		return *reason
 	}
 	return nil
 }
 
-// holdEtcdMember reports whether the node has an etcd member that must not start yet, and records
-// the reason. t may be nil.
-func (s *Server) holdEtcdMember(t *core.Topology, replies []*helloReply) bool {
-	if t == nil || s.opts.ExternalEtcd || !s.opts.Metadata.HasMember() {
+// hold reports whether the node has an etcd member that must not start yet, and records the reason.
+// t may be nil.
+func (g *EtcdGate) hold(t *core.Topology, replies []*helloReply) bool {
+	if t == nil || g.external || !g.metadata.HasMember() {
 		return false
 	}
-	reason := checkEtcdMajority(s.opts.Self.Name, t, replies)
+	reason := checkEtcdMajority(g.name, t, replies)
 	if reason != nil {
-		s.etcdWait.Store(&reason)
+		g.reason.Store(&reason)
 	}
 	return reason != nil
 }
 
-// releaseEtcdMember starts a held member if the replies make a majority. The caller must first move
-// the member aside if they show it to be stale.
-func (s *Server) releaseEtcdMember(ctx context.Context, replies []*helloReply) {
-	if s.EtcdWait() != nil && !s.holdEtcdMember(s.View().Topology, replies) {
-		s.opts.Logger.Info("a majority of the etcd members has answered; starting this node's member")
-		s.logError("failed to start this node's etcd member", s.opts.Metadata.Release(ctx))
+// release starts a held member if the replies make a majority of the members in t. The caller must
+// first move the member aside if they show it to be stale.
+func (g *EtcdGate) release(ctx context.Context, t *core.Topology, replies []*helloReply) {
+	if g.Reason() != nil && !g.hold(t, replies) {
+		g.logger.Info("a majority of the etcd members has answered; starting this node's member")
+		logError(g.logger, "failed to start this node's etcd member", g.metadata.Release(ctx))
 	}
 }
 
@@ -84,22 +96,22 @@ func (s *Server) releaseEtcdMember(ctx context.Context, replies []*helloReply) {
 func (s *Server) pollEtcdMembers() func(context.Context) {
 	ticks := 0
 	return func(ctx context.Context) {
-		if s.EtcdWait() == nil {
+		if s.EtcdGate.Reason() == nil {
 			return
 		}
 		t := s.View().Topology
-		replies, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // EtcdWait names the silent members
+		replies, _ := s.Peers.helloAll(ctx, s.Peers.peerAddrs(t), t.ClusterID, false) // EtcdGate.Reason names the silent members
 		if slices.ContainsFunc(replies, s.showsLostIncarnation) {
 			s.opts.Halt(errors.Join(errStartedFromOldCopy, recovery.MarkStale(s.Store())))
 			return
 		}
 		// Until a starting peer sends its topology, the incarnation that it knows may be the
 		// running one or a lost one with the same number.
-		s.releaseEtcdMember(ctx, slices.DeleteFunc(replies, func(h *helloReply) bool {
+		s.EtcdGate.release(ctx, s.topology(), slices.DeleteFunc(replies, func(h *helloReply) bool {
 			return h.KnownIncarnation > s.stored.Incarnation && h.topology == nil && h.Gossip == ""
 		}))
 		ticks++
-		if reason := s.EtcdWait(); reason != nil && ticks%etcdWaitLogTicks == 0 {
+		if reason := s.EtcdGate.Reason(); reason != nil && ticks%etcdWaitLogTicks == 0 {
 			s.opts.Logger.Warn("serving from the cached topology; start the other etcd members, or run kvctl cluster recover if they are lost for good",
 				"error", reason)
 		}

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
@@ -11,22 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 )
-
-// oldHintAge is the age from which hints count as pending without an outage.
-const oldHintAge = 10 * time.Second
-
-// PendingHintTargets returns the nodes that have yet to receive hints from an outage, however
-// short, or hints that are old. A busy cluster also has hints that last only a moment.
-func (s *Server) PendingHintTargets() (ids []uint64) {
-	peers := s.Gossip.Members()
-	for _, k := range s.Hints.Backlogs() {
-		p := findPeer(peers, k.Target)
-		if p.Liveness == core.Down || k.Oldest.Before(p.Since) || s.sched.Now().Sub(k.Oldest) > oldHintAge {
-			ids = append(ids, k.Target)
-		}
-	}
-	return ids
-}
 
 // RebuildProblem describes the rebuild of this node's replica, if there is one.
 func (s *Server) RebuildProblem() (p health.Problem, ok bool) {
@@ -64,7 +47,7 @@ func (s *Server) SurveyHealth(ctx context.Context) map[uint64]HealthReport {
 				reports[i].NodeHealth = s.checkHealth()
 				return
 			}
-			r, err := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch, CheckHealth: true})
+			r, err := s.Peers.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch, CheckHealth: true})
 			reports[i] = HealthReport{r.GetHealth(), err}
 		})
 	}
@@ -80,7 +63,7 @@ func (s *Server) SurveyHealth(ctx context.Context) map[uint64]HealthReport {
 // be current.
 func (s *Server) checkHealth() *api.NodeHealth {
 	h := &api.NodeHealth{Unreachable: s.unreachableMembers()}
-	h.HintTargets = s.PendingHintTargets()
+	h.HintTargets = s.HintSender.PendingTargets()
 	var state core.NodeState
 	if s.opts.Describe != nil {
 		s.opts.Describe(&state)
@@ -114,7 +97,7 @@ func (s *Server) unreachableMembers() (ids []uint64) {
 // probe sends a request to node over the connection that replication uses.
 func (s *Server) probe(node uint64) (err error) {
 	replied := make(chan struct{})
-	s.peers.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(_ core.ClockReply, failure error) {
+	s.transport.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(_ core.ClockReply, failure error) {
 		err = failure
 		close(replied)
 	})

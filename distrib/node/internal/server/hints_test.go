@@ -34,15 +34,15 @@ func TestBlockedHandoffIsReportedAndSlowOneIsNot(t *testing.T) {
 		s := connectedServer(t, n1, slowNetwork{delay: new(time.Minute)})
 		require.NoError(t, storeLargeHint(s, "a"))
 		require.NoError(t, storeLargeHint(s, "b"))
-		deliver := s.hintDelivery()
-		s.Gossip = allDown{}
+		deliver := s.HintSender.step
+		s.HintSender.gossip = allDown{}
 		deliver(t.Context())
 		require.Empty(t, s.Stalls.List())
 		time.Sleep(time.Minute)
 		deliver(t.Context())
 		require.Equal(t, []string{"hinted handoff to n2 makes no progress: node is down"}, s.Stalls.List())
 
-		s.Gossip = allUp{}
+		s.HintSender.gossip = allUp{}
 		for _, backlogs := range []int{1, 0} { // each page takes a whole turn
 			deliver(t.Context())
 			require.Empty(t, s.Stalls.List())

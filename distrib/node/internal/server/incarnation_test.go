@@ -234,7 +234,7 @@ func TestRecoveryReportsLossOfStartingNode(t *testing.T) {
 				go func() { started <- s.startIncarnation(ctx) }()
 				synctest.Wait()
 
-				report, err := s.Recover(ctx, &api.RecoverRequest{Lost: c.lost, DryRun: true})
+				report, err := s.Recoverer.Recover(ctx, &api.RecoverRequest{Lost: c.lost, DryRun: true})
 				require.NoError(t, err)
 				require.Equal(t, []string{"n1"}, report.Emptied)
 				require.NotEmpty(t, report.Ranges)

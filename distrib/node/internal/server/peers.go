@@ -2,13 +2,15 @@ package server
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sort"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 )
 
@@ -42,15 +44,23 @@ func (v *View) scanTicks() int { return max(1, len(v.Members)/nodesPerTick) }
 // isSmall reports whether the cluster has at most 15 nodes.
 func (v *View) isSmall() bool { return v.scanTicks() == 1 }
 
-// peerSync is the state of syncWithPeers. Other goroutines access only the atomic fields and
-// publishing.
+// peerSync scans the peers and contacts those that need attention. Only the goroutine that calls
+// step may access its fields, except for the atomic ones.
 type peerSync struct {
+	node interface {
+		membership
+		onTopology(t *core.Topology, revision int64)
+	}
+	peers  *PeerClient
+	gossip Gossip
+	state  *statePublisher
+	store  Store
+	hints  *hint.Hints
+	sched  sched.Scheduler
+	logger *slog.Logger
+
 	failedProbe atomic.Uint64 // a peer that has not answered since the last scan, or 0
 	peerEpoch   atomic.Uint64 // a newer epoch that a peer has sent, or 0
-	dataBytes   atomic.Uint64
-	hintBytes   atomic.Uint64
-
-	publishing sync.Mutex // keeps an older state from overtaking a newer one
 
 	nextScan     time.Time
 	awaited      uint64 // a value of peerEpoch, or 0
@@ -70,40 +80,25 @@ type peerScan struct {
 	unknownAhead bool
 }
 
-// syncWithPeers gossips this node's state, and scans the peers if that is due.
-func (s *Server) syncWithPeers(ctx context.Context) {
-	p, v, now := &s.peerSync, s.View(), s.sched.Now()
+// step gossips this node's state, and scans the peers if that is due.
+func (p *peerSync) step(ctx context.Context) {
+	v := p.node.View()
+	now := p.sched.Now()
 	periodic := v.isSmall() || !now.Before(p.nextScan)
 	if periodic {
 		ticks := v.scanTicks()
 		if p.nextScan.IsZero() { // nodes that start together must not scan together
-			ticks = 1 + int(s.Self().ID)%ticks
+			ticks = 1 + int(p.node.Self().ID)%ticks
 		}
 		p.nextScan = now.Add(time.Duration(ticks) * tick)
-		s.measureSizes()
-		s.pruneRemovedNodes(v)
+		p.state.measureSizes(p.store, p.hints)
+		p.pruneRemovedNodes(v)
 	}
-	s.publishState()
+	p.state.publish()
 	failed, ahead := p.failedProbe.Swap(0), p.isBehind(v, now)
 	if periodic || failed != 0 || ahead || p.hasUnseen {
-		s.contactPeers(ctx, v, failed)
+		p.contactPeers(ctx, v, failed)
 	}
-}
-
-// publishState gossips the state of this node. It does not use the store.
-func (s *Server) publishState() {
-	p := &s.peerSync
-	p.publishing.Lock()
-	defer p.publishing.Unlock()
-	speed := s.StoreSpeed()
-	state := core.NodeState{
-		Epoch: s.Rebalancer.OldestEpoch(), Incarnation: s.Self().Incarnation, DataBytes: p.dataBytes.Load(), HintBytes: p.hintBytes.Load(),
-		WriteDelay: speed.WriteDelay, Slow: speed.Slow,
-	}
-	if s.opts.Describe != nil {
-		s.opts.Describe(&state)
-	}
-	s.Gossip.SetState(state)
 }
 
 // isBehind reports whether a peer has sent an epoch that has not arrived within watchGrace. The
@@ -119,39 +114,29 @@ func (p *peerSync) isBehind(v *View, now time.Time) bool {
 	return true
 }
 
-// measureSizes updates the sizes that the node gossips. Every change of them is sent to all nodes.
-func (s *Server) measureSizes() {
-	var hintBytes uint64
-	for _, k := range s.Hints.Backlogs() {
-		hintBytes += uint64(k.Bytes)
-	}
-	s.peerSync.hintBytes.Store(hintBytes)
-	s.peerSync.dataBytes.Store(uint64(s.Store().DiskBytes()))
-}
-
 // contactPeers scans the peers, and calls Hello if one has a newer topology, has restarted or is
 // missing. failed is a peer that has not answered a probe, or 0. The next scan retries failures.
-func (s *Server) contactPeers(ctx context.Context, v *View, failed uint64) {
-	members := s.Gossip.Members()
-	s.recordIncarnations(v, members)
-	scan := s.scanPeers(v, members)
-	s.peerSync.hasUnseen = len(scan.unseen) > 0
+func (p *peerSync) contactPeers(ctx context.Context, v *View, failed uint64) {
+	members := p.gossip.Members()
+	p.recordIncarnations(v, members)
+	scan := p.scanPeers(v, members)
+	p.hasUnseen = len(scan.unseen) > 0
 	if failed == 0 && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
 		return
 	}
-	addrs := s.chooseContacts(v, scan, failed)
-	list, _ := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
+	addrs := p.chooseContacts(v, scan, failed)
+	list, _ := p.peers.helloAll(ctx, addrs, v.Topology.ClusterID, false)
 	if t := newestTopology(nil, list); t != nil {
-		s.onTopology(t, 0)
+		p.node.onTopology(t, 0)
 	}
 	if len(scan.missing) == 0 {
 		return
 	}
-	s.reportUnseen(scan.unseen, addrs, list)
+	p.reportUnseen(scan.unseen, addrs, list)
 	if !v.isSmall() { // gossip already reaches the others
 		list = slices.DeleteFunc(list, func(h *helloReply) bool { return !hasName(scan.missing, h.Self.GetName()) })
 	}
-	_ = s.Gossip.Join(seedsOf(v, list))
+	_ = p.gossip.Join(seedsOf(v, list))
 }
 
 func hasName(list []core.Member, name string) bool {
@@ -161,20 +146,20 @@ func hasName(list []core.Member, name string) bool {
 // recordIncarnations stores the peers' incarnations. The few nodes that a peer announced its
 // incarnation to may be down when the peer next asks for it. A large cluster leaves out those that
 // the metadata store has, since all of its nodes cache them.
-func (s *Server) recordIncarnations(v *View, members []core.Peer) {
+func (p *peerSync) recordIncarnations(v *View, members []core.Peer) {
 	for _, g := range members {
 		if g.Node != 0 && g.State.Incarnation > 0 && (v.isSmall() || v.revision == 0 || g.State.Incarnation > v.Members[g.Node].Incarnation) {
-			s.logError("failed to record a peer's incarnation", recovery.RecordPeerIncarnation(s.Store(), g.Node, g.State.Incarnation))
+			logError(p.logger, "failed to record a peer's incarnation", recovery.RecordPeerIncarnation(p.store, g.Node, g.State.Incarnation))
 		}
 	}
 }
 
 // scanPeers compares the view with the result of Gossip.Members.
-func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
+func (p *peerSync) scanPeers(v *View, members []core.Peer) (scan peerScan) {
 	for _, g := range members {
 		scan.unknownAhead = scan.unknownAhead || (g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node))
 	}
-	self := s.Self().ID
+	self := p.node.Self().ID
 	for m := range nodesOf(v.Topology) {
 		if m.ID == self {
 			continue
@@ -183,7 +168,7 @@ func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
 		if g.State.Epoch > v.Topology.Epoch {
 			scan.ahead = append(scan.ahead, *m)
 		}
-		if g.Liveness != core.Down && g.State.Incarnation > s.book.lastStart(*m).Incarnation {
+		if g.Liveness != core.Down && g.State.Incarnation > p.peers.book.lastStart(*m).Incarnation {
 			scan.restarted = append(scan.restarted, *m)
 		}
 		if g.Addr == "" {
@@ -205,18 +190,18 @@ func findPeer(members []core.Peer, id uint64) core.Peer {
 }
 
 // chooseContacts returns the addresses to call after a scan.
-func (s *Server) chooseContacts(v *View, scan peerScan, failed uint64) []string {
+func (p *peerSync) chooseContacts(v *View, scan peerScan, failed uint64) []string {
 	if v.isSmall() {
-		return s.peerAddrs(v.Topology)
+		return p.peers.peerAddrs(v.Topology)
 	}
-	s.peerSync.rotation++
+	p.rotation++
 	var list []string
 	// add takes up to n of the addresses. Each node begins at a different one, and moves on.
 	add := func(n int, addrs []string) {
 		n = min(n, len(addrs), maxContacts-len(list))
-		first := (int(s.Self().ID) + s.peerSync.rotation) * n
+		first := (int(p.node.Self().ID) + p.rotation) * n
 		for i := range n {
-			if addr := addrs[(first+i)%len(addrs)]; addr != s.Self().Addr && !slices.Contains(list, addr) {
+			if addr := addrs[(first+i)%len(addrs)]; addr != p.node.Self().Addr && !slices.Contains(list, addr) {
 				list = append(list, addr)
 			}
 		}
@@ -226,9 +211,9 @@ func (s *Server) chooseContacts(v *View, scan peerScan, failed uint64) []string 
 	}
 	add(1, addrsOf(scan.ahead)) // the reply has the whole topology
 	add(1, addrsOf(scan.restarted))
-	add(max(1, min(len(scan.restarted), maxContacts/2)), s.book.candidates(v.Topology))
+	add(max(1, min(len(scan.restarted), maxContacts/2)), p.peers.book.candidates(v.Topology))
 	// Any node may know where a missing one has moved, or have the topology with a new one.
-	add(1, slices.Concat(s.opts.Join, s.nextAddrs(v, 0)))
+	add(1, slices.Concat(p.peers.join, p.peers.nextAddrs(v, 0)))
 	add(maxContacts, addrsOf(scan.missing))
 	add(maxContacts, addrsOf(scan.restarted))
 	return list
@@ -246,23 +231,23 @@ func addrsOf(list []core.Member) []string {
 // their last Hello. Gossip does not probe a node that has been down since before this node started.
 // Without client requests to it, that node would count as up, and healing and rebuilds would wait
 // for it. A node whose address this node has taken over is never called, and counts as silent.
-func (s *Server) reportUnseen(unseen []core.Member, called []string, replies []*helloReply) {
+func (p *peerSync) reportUnseen(unseen []core.Member, called []string, replies []*helloReply) {
 	silent := map[uint64]bool{}
 	for _, m := range unseen {
 		answered := slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name })
-		if !answered && (s.peerSync.silent[m.ID] || slices.Contains(called, m.Addr) || m.Addr == s.Self().Addr) {
+		if !answered && (p.silent[m.ID] || slices.Contains(called, m.Addr) || m.Addr == p.node.Self().Addr) {
 			silent[m.ID] = true
-			s.Gossip.Observe(m.ID, core.ErrRefused)
+			p.gossip.Observe(m.ID, core.ErrRefused)
 		}
 	}
-	s.peerSync.silent = silent
+	p.silent = silent
 }
 
 // pruneRemovedNodes releases the state kept for nodes that are no longer in the cluster.
-func (s *Server) pruneRemovedNodes(v *View) {
-	s.Hints.PruneTargets(v.IsRemoved)
-	s.Gossip.Prune(v.IsRemoved)
-	s.book.prune(v)
+func (p *peerSync) pruneRemovedNodes(v *View) {
+	p.hints.PruneTargets(v.IsRemoved)
+	p.gossip.Prune(v.IsRemoved)
+	p.peers.book.prune(v)
 }
 
 // seedsOf returns gossip addresses from the replies.

@@ -39,7 +39,6 @@ func newLargeCluster(t *testing.T, down ...uint64) (*largeCluster, *Server) {
 	top.Epoch = twoNodes().Epoch + 1
 	c := &largeCluster{down: down, epoch: top.Epoch}
 	s := connectedServer(t, n1, c)
-	s.Gossip = c
 	require.NoError(t, errors.Join(s.setView(top, 1), s.Rebalancer.Adopt(top)))
 	return c, s
 }
@@ -84,7 +83,7 @@ func TestContactsAreBoundedAndRotate(t *testing.T) {
 	c, s := newLargeCluster(t, down...)
 	for range 2 {
 		c.called, c.reported = nil, nil
-		s.contactPeers(t.Context(), s.View(), 0)
+		s.peerSync.contactPeers(t.Context(), s.View(), 0)
 		require.LessOrEqual(t, len(c.called), maxContacts)
 	}
 	require.Equal(t, down, c.reported, "a silent node is reported even when it is not called")
@@ -95,23 +94,23 @@ func TestNodeAtOwnAddressIsReported(t *testing.T) {
 	self := s.Self()
 	self.Addr = "n30:1"
 	s.self.Store(&self)
-	s.contactPeers(t.Context(), s.View(), 0)
+	s.peerSync.contactPeers(t.Context(), s.View(), 0)
 	require.Equal(t, []uint64{30}, c.reported)
 }
 
 func TestStartContactsMoveOn(t *testing.T) {
 	_, s := newLargeCluster(t)
-	require.Len(t, s.startAddrs(s.View(), 0), startContacts)
-	require.Equal(t, "n2:1", s.startAddrs(s.View(), 0)[0])
-	require.Equal(t, "n18:1", s.startAddrs(s.View(), 1)[0])
-	s.opts.Metadata = downMetadata{member: true}
-	require.Len(t, s.startAddrs(s.View(), 0), manyNodes-1)
+	require.Len(t, s.Peers.startAddrs(s.View(), 0), startContacts)
+	require.Equal(t, "n2:1", s.Peers.startAddrs(s.View(), 0)[0])
+	require.Equal(t, "n18:1", s.Peers.startAddrs(s.View(), 1)[0])
+	s.Peers.metadata = downMetadata{member: true}
+	require.Len(t, s.Peers.startAddrs(s.View(), 0), manyNodes-1)
 }
 
 // Without the metadata store, any node may be the only one that knows the last incarnation.
 func TestStartWithoutMetadataAsksAllNodes(t *testing.T) {
 	_, s := newLargeCluster(t)
-	s.opts.Network = oneInformedPeer{addr: "n70:1"}
+	s.Peers.network = oneInformedPeer{addr: "n70:1"}
 	replies, err := s.queryLastIncarnation(t.Context(), false)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, withReplies(recovery.ClusterInfo{}, replies).Incarnation)
@@ -143,7 +142,7 @@ func (oneIndexingPeer) Stage(_ context.Context, addr string, _ *api.StageRequest
 
 func TestCopiesIncludeLastIndexingNode(t *testing.T) {
 	_, s := newLargeCluster(t)
-	s.opts.Network = oneIndexingPeer{}
+	s.Peers.network = oneIndexingPeer{}
 	copies := s.Copies(t.Context(), true)
 	require.Len(t, copies, 1)
 	require.Equal(t, "n70", copies[0].Node)

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -43,15 +46,42 @@ const recoverAttempts = 100
 // earlier recovery. Such a store would go on changing the topology.
 const metadataGrace = 5 * tick
 
+// Recoverer runs forced recoveries, and surveys which nodes still have their data.
+type Recoverer struct {
+	api.UnimplementedRecoveryServer
+
+	name     string // of this node
+	node     recoveringNode
+	peers    *PeerClient
+	metadata Metadata
+	time     *clockoffset.Monitor
+	sched    sched.Scheduler
+	logger   *slog.Logger
+
+	running      atomic.Bool // Recover is running
+	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
+}
+
+// recoveringNode is the part of a Server that a Recoverer uses.
+type recoveringNode interface {
+	membership
+	Started() bool
+	setView(t *core.Topology, revision int64) error
+	onTopology(t *core.Topology, revision int64)
+	ownState(v *View) recovery.Owner
+}
+
+func (rc *Recoverer) epoch() uint64 { return rc.node.View().Topology.Epoch }
+
 // Recover implements api.RecoveryServer. It may be called while Start is waiting for other nodes.
-func (s *Server) Recover(ctx context.Context, r *api.RecoverRequest) (response *api.RecoverResponse, err error) {
-	if !s.recovering.CompareAndSwap(false, true) {
-		return nil, status.Errorf(codes.Aborted, "node %s is already running a recovery", s.opts.Self.Name)
+func (rc *Recoverer) Recover(ctx context.Context, r *api.RecoverRequest) (response *api.RecoverResponse, err error) {
+	if !rc.running.CompareAndSwap(false, true) {
+		return nil, status.Errorf(codes.Aborted, "node %s is already running a recovery", rc.name)
 	}
-	defer s.recovering.Store(false)
+	defer rc.running.Store(false)
 	for attempt := 1; ; attempt++ {
-		response, err = s.tryRecover(ctx, r)
-		if !errors.Is(err, errRetry) || attempt == recoverAttempts || sched.Sleep(ctx, s.sched, startRetryInterval) != nil {
+		response, err = rc.tryRecover(ctx, r)
+		if !errors.Is(err, errRetry) || attempt == recoverAttempts || sched.Sleep(ctx, rc.sched, startRetryInterval) != nil {
 			break
 		}
 	}
@@ -63,31 +93,31 @@ func (s *Server) Recover(ctx context.Context, r *api.RecoverRequest) (response *
 
 var errRetry = errors.New("run the command again")
 
-func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.RecoverResponse, error) {
-	if s.View() == nil {
-		return nil, fmt.Errorf("node %s has not found its cluster yet: %w", s.opts.Self.Name, errRetry)
+func (rc *Recoverer) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.RecoverResponse, error) {
+	if rc.node.View() == nil {
+		return nil, fmt.Errorf("node %s has not found its cluster yet: %w", rc.name, errRetry)
 	}
-	if own := s.View().Topology.ClusterID; r.ClusterId != "" && r.ClusterId != own {
-		return nil, status.Errorf(codes.FailedPrecondition, "node %s belongs to cluster %s, not %s", s.opts.Self.Name, own, r.ClusterId)
+	if own := rc.node.View().Topology.ClusterID; r.ClusterId != "" && r.ClusterId != own {
+		return nil, status.Errorf(codes.FailedPrecondition, "node %s belongs to cluster %s, not %s", rc.name, own, r.ClusterId)
 	}
-	stored, err := s.refreshView(ctx)
+	stored, err := rc.refreshView(ctx)
 	if err != nil {
 		return nil, err
 	}
-	v := s.View()
-	self, _ := v.ByName(s.opts.Self.Name)
-	lost, survivors, err := s.partitionNodes(ctx, v, r.Lost)
+	v := rc.node.View()
+	self, _ := v.ByName(rc.name)
+	lost, survivors, err := rc.partitionNodes(ctx, v, r.Lost)
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	y := s.survey(ctx, survivors)
+	y := rc.survey(ctx, survivors)
 	if err := checkSurvivors(v, survivors, y); err != nil {
 		return nil, err
 	}
-	if s.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].Epoch > v.Topology.Epoch }) {
+	if rc.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].Epoch > v.Topology.Epoch }) {
 		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
-	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, s.versionTime())
+	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, rc.versionTime())
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
@@ -106,13 +136,13 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	case r.DryRun:
 		return report, nil
 	}
-	if err := s.publishRecovery(ctx, next, stored.revision); err != nil {
+	if err := rc.publishRecovery(ctx, next, stored.revision); err != nil {
 		return nil, err
 	}
-	s.opts.Logger.Warn("forced recovery", "epoch", next.Epoch, "removed", report.Removed, "emptied", report.Emptied,
+	rc.logger.Warn("forced recovery", "epoch", next.Epoch, "removed", report.Removed, "emptied", report.Emptied,
 		"affected_ranges", len(report.Ranges), "new_metadata", report.NewMetadata, "min_version", report.MinVersion)
 	emptied := slices.DeleteFunc(slices.Clone(survivors), func(id uint64) bool { return !slices.Contains(report.Emptied, v.NameOf(id)) })
-	return report, s.announceRecovery(ctx, survivors, emptied, next.Epoch)
+	return report, rc.announceRecovery(ctx, survivors, emptied, next.Epoch)
 }
 
 // storedState describes the contents of the metadata store.
@@ -124,31 +154,31 @@ type storedState struct {
 // refreshView adopts the newest topology that the metadata store or any node has. It returns
 // errRetry if that changes the epoch, because the newer topology may name another store, or may
 // show that this one was rolled back.
-func (s *Server) refreshView(ctx context.Context) (storedState, error) {
-	before := s.epoch()
-	stored, err := s.awaitMetadata(ctx)
+func (rc *Recoverer) refreshView(ctx context.Context) (storedState, error) {
+	before := rc.epoch()
+	stored, err := rc.awaitMetadata(ctx)
 	if err != nil {
 		return storedState{}, err
 	}
-	t := s.View().Topology
-	list, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // checkSurvivors reports failures
-	if err := errors.Join(ctx.Err(), s.setView(newestTopology(t, list), 0)); err != nil {
+	t := rc.node.View().Topology
+	list, _ := rc.peers.helloAll(ctx, rc.peers.peerAddrs(t), t.ClusterID, false) // checkSurvivors reports failures
+	if err := errors.Join(ctx.Err(), rc.node.setView(newestTopology(t, list), 0)); err != nil {
 		return storedState{}, err
 	}
-	if s.epoch() != before {
+	if rc.epoch() != before {
 		return storedState{}, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
 	return stored, nil
 }
 
 // awaitMetadata adopts the stored topology. It gives up after metadataGrace.
-func (s *Server) awaitMetadata(ctx context.Context) (storedState, error) {
-	seen := s.epoch()
-	for end := s.sched.Now().Add(metadataGrace); s.sched.Now().Before(end); {
-		if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
-			return storedState{revision: revision, rolledBack: t.Epoch < seen}, s.setView(t, revision)
+func (rc *Recoverer) awaitMetadata(ctx context.Context) (storedState, error) {
+	seen := rc.epoch()
+	for end := rc.sched.Now().Add(metadataGrace); rc.sched.Now().Before(end); {
+		if t, revision, err := rc.metadata.Load(ctx); err == nil && rc.metadata.Stale() == nil && t != nil {
+			return storedState{revision: revision, rolledBack: t.Epoch < seen}, rc.node.setView(t, revision)
 		}
-		if err := sched.Sleep(ctx, s.sched, startRetryInterval); err != nil {
+		if err := sched.Sleep(ctx, rc.sched, startRetryInterval); err != nil {
 			return storedState{}, err
 		}
 	}
@@ -157,7 +187,7 @@ func (s *Server) awaitMetadata(ctx context.Context) (storedState, error) {
 
 // partitionNodes returns the IDs of the lost nodes and of all others. The lost nodes are those with
 // the given names, and those that an earlier forced recovery is still removing.
-func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (lost, survivors []uint64, err error) {
+func (rc *Recoverer) partitionNodes(ctx context.Context, v *View, names []string) (lost, survivors []uint64, err error) {
 	t := v.Topology
 	all := slices.Concat(t.Members, t.Joining)
 	for _, name := range names {
@@ -172,10 +202,10 @@ func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (l
 		case !slices.Contains(names, m.Name):
 			survivors = append(survivors, m.ID)
 		default:
-			if addr, known := s.AddrOf(m.ID); known { // without etcd, the topology has the old address
+			if addr, known := rc.peers.AddrOf(m.ID); known { // without etcd, the topology has the old address
 				m.Addr = addr
 			}
-			if h, err := s.hello(ctx, m.Addr, t.ClusterID, false); m.Name == s.opts.Self.Name || (err == nil && h.Self.GetName() == m.Name) {
+			if h, err := rc.peers.hello(ctx, m.Addr, t.ClusterID, false); m.Name == rc.name || (err == nil && h.Self.GetName() == m.Name) {
 				return nil, nil, fmt.Errorf("node %s is running at %s: stop it for good, or do not name it as lost", m.Name, m.Addr)
 			}
 			lost = append(lost, m.ID)
@@ -211,11 +241,11 @@ func checkSurvivors(v *View, survivors []uint64, y recovery.Survey) error {
 }
 
 // publishRecovery stores next, in a new metadata store if revision is 0, and adopts it.
-func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revision int64) (err error) {
+func (rc *Recoverer) publishRecovery(ctx context.Context, next *core.Topology, revision int64) (err error) {
 	if revision == 0 {
-		revision, err = s.opts.Metadata.Recreate(ctx, next)
+		revision, err = rc.metadata.Recreate(ctx, next)
 	} else {
-		revision, err = s.opts.Metadata.Update(ctx, next, revision)
+		revision, err = rc.metadata.Update(ctx, next, revision)
 	}
 	if errors.Is(err, core.ErrTopologyChanged) {
 		return fmt.Errorf("%w: %w", err, errRetry)
@@ -223,82 +253,71 @@ func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revis
 	if err != nil {
 		return err
 	}
-	s.onTopology(next, revision)
+	rc.node.onTopology(next, revision)
 	return nil
 }
 
 // announceRecovery waits until all survivors have reached the epoch of a forced recovery, and the
 // emptied ones have been asked to accept their loss. A node that has lost its store since the
 // survey must not accept that loss, because the report did not include it.
-func (s *Server) announceRecovery(ctx context.Context, survivors, emptied []uint64, epoch uint64) error {
-	if slices.Contains(emptied, s.Self().ID) {
-		s.lossAccepted.Store(true)
+func (rc *Recoverer) announceRecovery(ctx context.Context, survivors, emptied []uint64, epoch uint64) error {
+	if slices.Contains(emptied, rc.node.Self().ID) {
+		rc.lossAccepted.Store(true)
 	}
 	for attempt := 1; ; attempt++ {
-		asked := s.epoch()
-		y := s.survey(ctx, survivors, emptied...)
+		asked := rc.epoch()
+		y := rc.survey(ctx, survivors, emptied...)
 		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].Epoch >= max(asked, epoch) })
 		if len(survivors) == 0 {
 			return nil
 		}
-		if attempt == recoverAttempts || sched.Sleep(ctx, s.sched, startRetryInterval) != nil {
-			return fmt.Errorf("the recovery has begun in epoch %d, but node %s has not confirmed it: run the command again", epoch, s.NameOf(survivors[0]))
+		if attempt == recoverAttempts || sched.Sleep(ctx, rc.sched, startRetryInterval) != nil {
+			return fmt.Errorf("the recovery has begun in epoch %d, but node %s has not confirmed it: run the command again", epoch, rc.node.View().NameOf(survivors[0]))
 		}
 	}
 }
 
 // Progress implements api.RecoveryServer.
-func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (*api.RecoveryProgressResponse, error) {
-	if !s.started.Load() {
-		return &api.RecoveryProgressResponse{Waiting: []string{s.opts.Self.Name + " is starting"}}, nil
+func (rc *Recoverer) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (*api.RecoveryProgressResponse, error) {
+	if !rc.node.Started() {
+		return &api.RecoveryProgressResponse{Waiting: []string{rc.name + " is starting"}}, nil
 	}
-	t, r := s.View().Topology, &api.RecoveryProgressResponse{}
+	t, r := rc.node.View().Topology, &api.RecoveryProgressResponse{}
 	if c := t.Change; c != nil && c.Forced {
 		r.Waiting = append(r.Waiting, fmt.Sprintf("change %s is in stage %s", c.ID, c.Stage))
 	}
 	// A sole survivor refuses requests until its clock monitor has noticed that it has no peers.
-	if _, err := s.Time.Checked(); errors.Is(err, clockoffset.ErrUnchecked) {
-		r.Waiting = append(r.Waiting, s.opts.Self.Name+" has not checked its clock yet")
+	if _, err := rc.time.Checked(); errors.Is(err, clockoffset.ErrUnchecked) {
+		r.Waiting = append(r.Waiting, rc.name+" has not checked its clock yet")
 	}
 	var members []uint64
 	for _, m := range t.Members {
 		members = append(members, m.ID)
 	}
 	members = topology.Remaining(t, members)
-	y := s.survey(ctx, members)
+	y := rc.survey(ctx, members)
 	for _, id := range members {
 		switch o := y[id]; {
 		case o.Err != nil:
-			r.Waiting = append(r.Waiting, s.NameOf(id)+" does not answer")
+			r.Waiting = append(r.Waiting, rc.node.View().NameOf(id)+" does not answer")
 		case len(o.Corrupt) > 0:
-			r.Waiting = append(r.Waiting, s.NameOf(id)+" has corrupt ranges (if they do not heal, run kvctl repair --accept-loss)")
+			r.Waiting = append(r.Waiting, rc.node.View().NameOf(id)+" has corrupt ranges (if they do not heal, run kvctl repair --accept-loss)")
 		case max(o.Records, o.Registers) == recovery.Lost:
-			r.Waiting = append(r.Waiting, s.NameOf(id)+" has lost its data (if that has happened since the recovery began, run the command again)")
+			r.Waiting = append(r.Waiting, rc.node.View().NameOf(id)+" has lost its data (if that has happened since the recovery began, run the command again)")
 		case max(o.Records, o.Registers) != recovery.Complete:
-			r.Waiting = append(r.Waiting, s.NameOf(id)+" is rebuilding")
+			r.Waiting = append(r.Waiting, rc.node.View().NameOf(id)+" is rebuilding")
 		case o.Epoch < t.Epoch:
-			r.Waiting = append(r.Waiting, s.NameOf(id)+" has an older topology")
+			r.Waiting = append(r.Waiting, rc.node.View().NameOf(id)+" has an older topology")
 		}
 	}
 	return r, nil
 }
 
-// checkRemoved returns an error if t or an earlier topology has removed this node. t may be nil.
-// It records a removal in the store, so that the node does not start again from its cached topology
-// or its old etcd member while the other nodes are unreachable.
-func (s *Server) checkRemoved(t *core.Topology) error {
-	id := s.stored.Identity
-	if s.started.Load() {
-		id = &recovery.Identity{ClusterID: t.ClusterID, ID: s.Self().ID, Name: s.opts.Self.Name}
+// versionTime returns the time for topology.RaiseVersions. It prefers the cluster's time, because a
+// later restore could not outrun the versions from a clock that is ahead.
+func (rc *Recoverer) versionTime() time.Time {
+	if measured, err := rc.time.Measured(); err == nil {
+		return measured.Latest
 	}
-	switch {
-	case id == nil:
-		return nil
-	case s.stored.Removed:
-	case t == nil || t.ClusterID != id.ClusterID || !topology.IsExpelled(t, id.ID):
-		return nil
-	default:
-		s.logError("failed to record the removal of this node", recovery.MarkRemoved(s.Store()))
-	}
-	return fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", id.Name, id.ClusterID)
+	return rc.time.Wall()
 }

@@ -35,7 +35,7 @@ func newRecoveryCluster(t *testing.T) (c *recoveryCluster, s1, s2, s3 *Server) {
 	c = &recoveryCluster{servers: map[string]*Server{}, stored: threeNodes(), onUpdate: func() {}}
 	for _, m := range c.stored.Members {
 		s := connectedServer(t, m, c)
-		s.opts.Metadata, c.servers[m.Addr] = c, s
+		c.servers[m.Addr] = s
 		s.started.Store(true)
 		require.NoError(t, s.setView(c.stored, 0))
 	}
@@ -80,10 +80,10 @@ func TestRecoverReportsCorruptRanges(t *testing.T) {
 		_, s1, s2, _ := newRecoveryCluster(t)
 		require.NoError(t, s1.guard().SetLost(damage.Lost{Records: damage.Keys{{First: 0, Last: 20}}}))
 		require.NoError(t, s2.guard().SetLost(damage.Lost{Registers: damage.Keys{{First: 10, Last: 30}}}))
-		_, err := s1.Recover(t.Context(), &api.RecoverRequest{})
+		_, err := s1.Recoverer.Recover(t.Context(), &api.RecoverRequest{})
 		require.ErrorContains(t, err, "corrupt on n1,n2")
 
-		r, err := s1.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n3"}})
+		r, err := s1.Recoverer.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n3"}})
 		require.NoError(t, err)
 		owners := []string{"n1", "n2", "n3"}
 		require.Equal(t, []*api.AffectedRange{
@@ -91,7 +91,7 @@ func TestRecoverReportsCorruptRanges(t *testing.T) {
 			{First: 10, Last: 20, Owners: owners, Corrupt: []string{"n1", "n2"}},
 			{First: 21, Last: 30, Owners: owners, Survivors: []string{"n1"}, Corrupt: []string{"n2"}},
 		}, r.Ranges)
-		progress, err := s1.Progress(t.Context(), nil)
+		progress, err := s1.Recoverer.Progress(t.Context(), nil)
 		require.NoError(t, err)
 		require.Contains(t, progress.String(), "n2 has corrupt ranges")
 	})
@@ -106,11 +106,11 @@ func TestRecoverAcceptsSecondLoss(t *testing.T) {
 		require.NoError(t, s1.Recovery.AcceptLoss())
 		loseDisk(t, s2)
 
-		r, err := s3.Recover(t.Context(), &api.RecoverRequest{})
+		r, err := s3.Recoverer.Recover(t.Context(), &api.RecoverRequest{})
 		require.NoError(t, err)
 		require.Len(t, r.Ranges, 1)
 		require.Equal(t, []string{"n3"}, r.Ranges[0].Survivors)
-		require.True(t, s2.lossAccepted.Load())
+		require.True(t, s2.Recoverer.lossAccepted.Load())
 	})
 }
 
@@ -119,10 +119,10 @@ func TestRecoverAcceptsOnlyReportedLosses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, s1, s2, _ := newRecoveryCluster(t)
 		c.onUpdate = func() { loseDisk(t, s2) }
-		r, err := s1.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n3"}})
+		r, err := s1.Recoverer.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n3"}})
 		require.NoError(t, err)
 		require.Empty(t, r.Ranges)
-		require.False(t, s2.lossAccepted.Load())
+		require.False(t, s2.Recoverer.lossAccepted.Load())
 	})
 }
 
@@ -130,7 +130,7 @@ func TestRecoverWaitsForMetadata(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, s1, _, _ := newRecoveryCluster(t)
 		c.downUntil = time.Now().Add(metadataGrace / 2)
-		r, err := s1.Recover(t.Context(), &api.RecoverRequest{DryRun: true})
+		r, err := s1.Recoverer.Recover(t.Context(), &api.RecoverRequest{DryRun: true})
 		require.NoError(t, err)
 		require.False(t, r.Needed)
 	})
@@ -142,11 +142,11 @@ func TestConcurrentRecoveries(t *testing.T) {
 		request := &api.RecoverRequest{Lost: []string{"n3"}}
 		c.onUpdate = func() {
 			for _, s := range []*Server{s1, s2} {
-				_, err := s.Recover(t.Context(), request)
+				_, err := s.Recoverer.Recover(t.Context(), request)
 				require.ErrorContains(t, err, "n1 is already running a recovery")
 			}
 		}
-		r, err := s1.Recover(t.Context(), request)
+		r, err := s1.Recoverer.Recover(t.Context(), request)
 		require.NoError(t, err)
 		require.True(t, r.Needed)
 	})

@@ -49,16 +49,23 @@ import (
 // Server is one incarnation of a node.
 type Server struct {
 	api.UnimplementedMembershipServer
-	api.UnimplementedRecoveryServer
 
-	// Start sets the exported fields. The caller must not modify them.
+	// New sets these fields. The caller must not modify them.
+	Time         *clockoffset.Monitor // the cluster's time, for expiry
+	Peers        *PeerClient
+	EtcdGate     *EtcdGate
+	Recoverer    *Recoverer
+	StoreMonitor *StoreMonitor
+	DirtyMarker  *DirtyMarker
+
+	// Start sets these.
 	Decision   recovery.Decision
-	Time       *clockoffset.Monitor // the cluster's time, for expiry
-	Clock      *hlc.Clock           // timestamps of ballots
+	Clock      *hlc.Clock // timestamps of ballots
 	Recovery   *recovery.Tracker
 	Gossip     Gossip
 	Data       *replica.Replica
 	Hints      *hint.Hints
+	HintSender *HintSender
 	Dirty      *antientropy.DirtySet
 	Rebalancer *topology.Rebalancer
 	Repairer   *repair.Repairer
@@ -77,20 +84,11 @@ type Server struct {
 	view          atomic.Pointer[View]   // nil until the cluster is found
 	cachedView    atomic.Pointer[View]   // from Metadata.Cached at startup; nil if there was none
 	storedCluster atomic.Pointer[string] // cluster ID in the store; nil until the directory has been read
-	started       atomic.Bool            // the exported fields are set
+	started       atomic.Bool            // see Started
 	left          atomic.Bool            // the node has been removed from the cluster
 
-	election election
-	book     addressBook
-	peerSync peerSync
-	conflict atomic.Pointer[conflict] // the latest one, or nil
-	etcdWait atomic.Pointer[error]    // see EtcdWait
-
-	storeSpeed atomic.Pointer[StoreSpeed] // nil until the store has been slow
-
+	election     election
 	storeIsStale atomic.Bool // Start will move the store aside
-	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
-	recovering   atomic.Bool // Recover is running
 
 	unadoptedEpoch atomic.Uint64 // of the last topology that setView has failed to store
 
@@ -99,10 +97,10 @@ type Server struct {
 	founder     bool  // see IsFounder
 	corruptions int64 // quarantines during Start
 	actorEpochs *replica.ActorEpochs
-	peers       Transport
+	transport   Transport
+	state       *statePublisher
+	peerSync    *peerSync
 	meters      transfer.Meters
-	repairs     antientropy.RepairTracker
-	dirtyMarks  sched.WaitGroup // goroutines started by OnWrite
 
 	transferRate, repairRate *transfer.Bucket // shared by all background jobs
 
@@ -130,6 +128,14 @@ func New(opts Options) *Server {
 	s.meters.Scheduler = s.sched
 	s.Stalls.Scheduler, s.Stalls.Logger = s.sched, opts.Logger
 	s.Time = s.newClockMonitor()
+	s.EtcdGate = &EtcdGate{name: opts.Self.Name, external: opts.ExternalEtcd, metadata: opts.Metadata, logger: opts.Logger}
+	s.Peers = &PeerClient{
+		node: s, network: opts.Network, metadata: opts.Metadata, etcd: s.EtcdGate, election: &s.election, join: opts.Join,
+		sched: s.sched, logger: opts.Logger,
+	}
+	s.Recoverer = &Recoverer{name: opts.Self.Name, node: s, peers: s.Peers, metadata: opts.Metadata, time: s.Time, sched: s.sched, logger: opts.Logger}
+	s.StoreMonitor = &StoreMonitor{name: opts.Self.Name, logger: opts.Logger}
+	s.DirtyMarker = &DirtyMarker{sched: s.sched, logger: opts.Logger}
 	return s
 }
 
@@ -200,7 +206,7 @@ func (s *Server) Start(ctx context.Context) (err error) {
 // startGossip starts gossip, seeded with the gossip addresses that the other nodes report.
 func (s *Server) startGossip(ctx context.Context) (err error) {
 	v := s.View()
-	list, _ := s.helloAll(ctx, s.startAddrs(v, 0), v.Topology.ClusterID, false) // syncWithPeers retries failures
+	list, _ := s.Peers.helloAll(ctx, s.Peers.startAddrs(v, 0), v.Topology.ClusterID, false) // peerSync retries failures
 	s.Gossip, err = s.opts.Network.StartGossip(seedsOf(v, list), func() { sched.Notify(s.hintsWake) })
 	return err
 }
@@ -245,6 +251,7 @@ func (s *Server) openStorage() (err error) {
 		return err
 	}
 	s.Dirty, err = antientropy.OpenDirty(store, s.sched.Now)
+	s.DirtyMarker.dirty = s.Dirty
 	return err
 }
 
@@ -280,10 +287,10 @@ func (s *Server) busy() bool {
 // connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
-	s.peers = peers
+	s.transport = peers
 	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
 	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
-	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty
+	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.DirtyMarker.mark
 	o.Congested = func(node uint64) bool { return peers.Congested(node) }
 	rt := coordinator.NewRuntime(o)
 	background := transfer.Transport{Pacer: transfer.Pacer{Scheduler: s.sched, Busy: s.busy}, Peers: peers}
@@ -295,10 +302,10 @@ func (s *Server) connectComponents() (err error) {
 		return err
 	}
 	s.Repairer = repair.New(s.repairOptions(background))
-	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.checkStore(), s.Rebalancer.CanServe()) }
+	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.StoreMonitor.check(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
-		Slow: func() bool { return s.StoreSpeed().Slow },
+		Slow: func() bool { return s.StoreMonitor.Speed().Slow },
 	})
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
@@ -316,14 +323,22 @@ func (s *Server) connectComponents() (err error) {
 		Secret:     func() []byte { return s.View().Topology.Secret },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: hotkey.NewDetector(s.sched.Now), Logger: s.opts.Logger,
-		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
+		CanServe: func() error {
+			return cmp.Or(s.View().Topology.Restoring(), s.StoreMonitor.check(), s.checkCertificate())
+		},
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
 	})
+	s.HintSender = &HintSender{
+		node: s, hints: s.Hints, rebalancer: s.Rebalancer, gossip: s.Gossip, meters: &s.meters, stalls: &s.Stalls,
+		sched: s.sched, logger: s.opts.Logger, handoffs: map[uint64]*handoff{},
+	}
+	s.state = &statePublisher{node: s, gossip: s.Gossip, rebalancer: s.Rebalancer, monitor: s.StoreMonitor, describe: s.opts.Describe}
+	s.peerSync = &peerSync{node: s, peers: s.Peers, gossip: s.Gossip, state: s.state, store: s.Store(), hints: s.Hints, sched: s.sched, logger: s.opts.Logger}
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
-		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
-		Topology: s.topology, Pacer: s.transferRate.NewPacer(s.busy), CheckStore: s.checkStore, BulkRoom: s.opts.BulkRoom,
+		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.Peers.AwaitEpoch, DrainHints: s.HintSender.drain, NameOf: s.NameOf,
+		Topology: s.topology, Pacer: s.transferRate.NewPacer(s.busy), CheckStore: s.StoreMonitor.check, BulkRoom: s.opts.BulkRoom,
 	}
 	if s.Decision.Dirty {
 		return s.Repairer.MarkOwnedDirty()
@@ -343,7 +358,7 @@ func (s *Server) checkCertificate() error {
 func (s *Server) rebalancerOptions(background core.Transport) topology.Options {
 	return topology.Options{
 		Self: s.Self().ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
-		Meta: adoptingMetadata{s.checkedMetadata(), s.onTopology}, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		Meta: adoptingMetadata{s.checkedMetadata(), s.onTopology}, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.Peers.QueryStage,
 		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
@@ -359,8 +374,8 @@ func (s *Server) repairOptions(background core.Transport) repair.Options {
 		Transport: background, Meters: &s.meters, Scheduler: s.sched, Logger: o.Logger, JustJoined: s.justJoined, Corruptions: s.corruptions,
 		Topology: s.topology, UpdateTopology: s.UpdateTopology, NameOf: s.NameOf, Liveness: s.Gossip.Liveness, Peers: s.Gossip.Members,
 		ReadDecided:  func(ctx context.Context, key []byte) (core.Record, error) { return s.Quorum.ReadDecided(ctx, key) },
-		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
-		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
+		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.Recoverer.survey(ctx, nodes) },
+		LossAccepted: s.Recoverer.lossAccepted.Load, VersionTime: s.Recoverer.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
 		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, DigestLeafBytes: o.DigestLeafBytes, Stalls: &s.Stalls,
 		Copies: s.transferRate.NewPacer(s.busy), Comparisons: s.repairRate.NewPacer(s.busy), Digests: s.repairRate.NewPacer(s.busy),
 	}
@@ -408,12 +423,8 @@ func (s *Server) Drain(stopPeers func()) {
 	s.Linear.Close()
 	_ = s.Gossip.Leave(leaveTimeout) // on failure, the peers detect the shutdown by probing
 	stopPeers()
-	s.AwaitDirtyMarks()
+	s.DirtyMarker.Wait()
 }
-
-// AwaitDirtyMarks waits for the writes to the store that finished peer requests have left behind.
-// Call it before closing the store.
-func (s *Server) AwaitDirtyMarks() { s.dirtyMarks.Wait(s.sched) }
 
 // StoppedCleanly reports whether the node's previous run ended with MarkClean.
 func (s *Server) StoppedCleanly() bool { return s.stored.CleanShutdown }

@@ -1,10 +1,11 @@
 package server
 
 import (
-	"context"
 	"fmt"
+	"log/slog"
 	"math/bits"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -44,9 +45,18 @@ type StoreSpeed struct {
 	Hung bool
 }
 
-// StoreSpeed returns the latest assessment of the node's store.
-func (s *Server) StoreSpeed() StoreSpeed {
-	if speed := s.storeSpeed.Load(); speed != nil {
+// StoreMonitor assesses the speed of the node's store. It never uses the store.
+type StoreMonitor struct {
+	name   string // of this node
+	logger *slog.Logger
+
+	history delayHistory               // used only by update
+	speed   atomic.Pointer[StoreSpeed] // nil until the store has been slow
+}
+
+// Speed returns the latest assessment.
+func (m *StoreMonitor) Speed() StoreSpeed {
+	if speed := m.speed.Load(); speed != nil {
 		return *speed
 	}
 	return StoreSpeed{}
@@ -86,31 +96,29 @@ func isOutlier(delay time.Duration, peers []core.Peer, v *View) bool {
 	return len(others) > 0 && delay >= max(SlowWriteDelay, slowStoreFactor*others[len(others)/2])
 }
 
-// monitorStore returns the background duty of steps 1 and 2. That duty must not use the store.
-func (s *Server) monitorStore() func(context.Context) {
-	var history delayHistory
-	return func(context.Context) {
-		delay := history.add(s.opts.WriteDelay())
-		slow := delay > 0 && isOutlier(delay, s.Gossip.Members(), s.View())
-		last, speed := s.StoreSpeed(), StoreSpeed{WriteDelay: delay, Slow: slow, Hung: slow && history.isHung()}
-		if speed == last {
-			return
-		}
-		s.storeSpeed.Store(&speed)
-		s.publishState()
-		switch {
-		case speed.Slow && !last.Slow:
-			s.opts.Logger.Warn("the store is slow, so the other nodes avoid this one; check the disk", "write_delay", speed.WriteDelay)
-		case last.Slow && !speed.Slow:
-			s.opts.Logger.Info("the store is no longer slower than those of the other nodes")
-		}
+// update performs steps 1 and 2 for one sample. It calls publish if the assessment has changed.
+func (m *StoreMonitor) update(sample time.Duration, gossip Gossip, v *View, publish func()) {
+	delay := m.history.add(sample)
+	slow := delay > 0 && isOutlier(delay, gossip.Members(), v)
+	last := m.Speed()
+	speed := StoreSpeed{WriteDelay: delay, Slow: slow, Hung: slow && m.history.isHung()}
+	if speed == last {
+		return
+	}
+	m.speed.Store(&speed)
+	publish()
+	switch {
+	case speed.Slow && !last.Slow:
+		m.logger.Warn("the store is slow, so the other nodes avoid this one; check the disk", "write_delay", speed.WriteDelay)
+	case last.Slow && !speed.Slow:
+		m.logger.Info("the store is no longer slower than those of the other nodes")
 	}
 }
 
-// checkStore returns an error that matches core.ErrRefused if the node's store hangs.
-func (s *Server) checkStore() error {
-	if speed := s.StoreSpeed(); speed.Hung {
-		return fmt.Errorf("writes to the store of node %s take more than %s; use another node: %w", s.opts.Self.Name, speed.WriteDelay, core.ErrRefused)
+// check returns an error that matches core.ErrRefused if the node's store hangs.
+func (m *StoreMonitor) check() error {
+	if speed := m.Speed(); speed.Hung {
+		return fmt.Errorf("writes to the store of node %s take more than %s; use another node: %w", m.name, speed.WriteDelay, core.ErrRefused)
 	}
 	return nil
 }

@@ -61,10 +61,10 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	if err := s.moveStaleMemberAside(best, replies); err != nil {
 		return err
 	}
-	if err := s.opts.Metadata.Open(ctx, cluster, best, s.holdEtcdMember(best, replies)); err != nil {
+	if err := s.opts.Metadata.Open(ctx, cluster, best, s.EtcdGate.hold(best, replies)); err != nil {
 		return err
 	}
-	if reason := s.EtcdWait(); reason != nil {
+	if reason := s.EtcdGate.Reason(); reason != nil {
 		s.opts.Logger.Info("starting: using the cached topology", "reason", reason)
 		return s.setView(best, 0)
 	}
@@ -185,8 +185,8 @@ func (s *Server) discover(ctx context.Context, last *core.Topology, cluster stri
 	if last != nil {
 		v = newView(last, 0)
 	}
-	for attempt := 0; len(s.startAddrs(v, attempt)) > 0; attempt++ {
-		list, failed := s.helloAll(ctx, s.startAddrs(v, attempt), cluster, false)
+	for attempt := 0; len(s.Peers.startAddrs(v, attempt)) > 0; attempt++ {
+		list, failed := s.Peers.helloAll(ctx, s.Peers.startAddrs(v, attempt), cluster, false)
 		if last == nil && errors.Is(failed, version.ErrIncompatible) {
 			return nil, failed
 		}
@@ -218,7 +218,7 @@ func (s *Server) register(ctx context.Context) error {
 			}
 			own := s.Self()
 			if m.Addr != own.Addr {
-				if h, err := s.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.isSelf(h) {
+				if h, err := s.Peers.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.Peers.isSelf(h) {
 					return fmt.Errorf("node %s is already running at %s: give this node a different name", m.Name, m.Addr)
 				}
 			}
@@ -239,9 +239,29 @@ func (s *Server) register(ctx context.Context) error {
 	}
 }
 
+// checkRemoved returns an error if t or an earlier topology has removed this node. t may be nil.
+// It records a removal in the store, so that the node does not start again from its cached topology
+// or its old etcd member while the other nodes are unreachable.
+func (s *Server) checkRemoved(t *core.Topology) error {
+	id := s.stored.Identity
+	if s.started.Load() {
+		id = &recovery.Identity{ClusterID: t.ClusterID, ID: s.Self().ID, Name: s.opts.Self.Name}
+	}
+	switch {
+	case id == nil:
+		return nil
+	case s.stored.Removed:
+	case t == nil || t.ClusterID != id.ClusterID || !topology.IsExpelled(t, id.ID):
+		return nil
+	default:
+		logError(s.opts.Logger, "failed to record the removal of this node", recovery.MarkRemoved(s.Store()))
+	}
+	return fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", id.Name, id.ClusterID)
+}
+
 // mayHoldData reports whether a member of t has keys, or no member answers.
 func (s *Server) mayHoldData(ctx context.Context, t *core.Topology) bool {
-	replies, _ := s.helloAll(ctx, addrsOf(t.Members), t.ClusterID, false) // each member has all keys
+	replies, _ := s.Peers.helloAll(ctx, addrsOf(t.Members), t.ClusterID, false) // each member has all keys
 	return len(replies) == 0 || slices.ContainsFunc(replies, func(h *helloReply) bool { return h.HoldsData })
 }
 
@@ -260,7 +280,7 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 			return err
 		}
 	}
-	s.releaseEtcdMember(ctx, replies)
+	s.EtcdGate.release(ctx, s.topology(), replies)
 	store := s.Store()
 	if err := s.recordLoss(); err != nil {
 		return err
@@ -331,12 +351,12 @@ func (s *Server) moveStoreAside() error {
 func (s *Server) queryLastIncarnation(ctx context.Context, askAll bool) (replies []*helloReply, err error) {
 	for attempt := 0; ; attempt++ {
 		v := s.View()
-		addrs := s.startAddrs(v, attempt)
+		addrs := s.Peers.startAddrs(v, attempt)
 		confirmed := s.isConfirmed(v)
 		if askAll || !confirmed { // the node's neighbors may have been restored from old copies too
-			addrs = s.peerAddrs(v.Topology)
+			addrs = s.Peers.peerAddrs(v.Topology)
 		}
-		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
+		list, failed := s.Peers.helloAll(ctx, addrs, v.Topology.ClusterID, false)
 		replies = append(replies, list...)
 		if err := s.adoptFromPeers(list); err != nil {
 			return nil, err
@@ -375,7 +395,7 @@ func (s *Server) adoptFromPeers(replies []*helloReply) error {
 // retryMetadata adopts the topology in the metadata store, which may have become available since
 // findCluster.
 func (s *Server) retryMetadata(ctx context.Context) error {
-	if err := s.EtcdWait(); err != nil {
+	if err := s.EtcdGate.Reason(); err != nil {
 		return err
 	}
 	ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
@@ -396,11 +416,11 @@ func (s *Server) announceIncarnation(ctx context.Context) error {
 	for attempt := 0; ; attempt++ {
 		metaErr := s.recordStart(ctx)
 		v := s.View()
-		addrs := s.startAddrs(v, 0)
+		addrs := s.Peers.startAddrs(v, 0)
 		if metaErr != nil { // the topology does not carry the incarnation to the other nodes
-			addrs = s.peerAddrs(v.Topology)
+			addrs = s.Peers.peerAddrs(v.Topology)
 		}
-		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, true)
+		list, failed := s.Peers.helloAll(ctx, addrs, v.Topology.ClusterID, true)
 		if metaErr == nil || s.isKnownTo(list) || len(v.Others(s.Self().ID)) == 0 {
 			return nil
 		}
@@ -414,7 +434,7 @@ func (s *Server) announceIncarnation(ctx context.Context) error {
 // recordStart writes this node's incarnation and addresses to the metadata store, unless they are
 // already there. It fails while the node's etcd member is held; see showsLostIncarnation.
 func (s *Server) recordStart(ctx context.Context) error {
-	if err := s.EtcdWait(); err != nil {
+	if err := s.EtcdGate.Reason(); err != nil {
 		return err
 	}
 	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {

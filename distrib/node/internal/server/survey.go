@@ -56,17 +56,28 @@ func (s *Server) corruptTokens() damage.Tokens {
 	return lost.Tokens()
 }
 
+// ownState returns this node's part of a survey in the view v.
+func (s *Server) ownState(v *View) recovery.Owner {
+	o := recovery.Owner{Epoch: v.Topology.Epoch, OldestEpoch: v.Topology.Epoch}
+	o.Records, o.Registers = s.ownHoldings()
+	o.Corrupt = s.corruptTokens()
+	if s.started.Load() {
+		o.OldestEpoch = s.OldestEpoch()
+	}
+	return o
+}
+
 // survey queries the given nodes concurrently. Each other node in acceptLoss accepts its loss, if
 // it has this node's epoch.
-func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss ...uint64) recovery.Survey {
-	ctx, cancel := s.sched.WithTimeout(ctx, 2*tick)
+func (rc *Recoverer) survey(ctx context.Context, nodes []uint64, acceptLoss ...uint64) recovery.Survey {
+	ctx, cancel := rc.sched.WithTimeout(ctx, 2*tick)
 	defer cancel()
-	v, states := s.View(), make([]recovery.Owner, len(nodes))
+	v, states := rc.node.View(), make([]recovery.Owner, len(nodes))
 	var all sched.WaitGroup
 	for i, id := range nodes {
-		all.Go(s.sched, func() { states[i] = s.queryOwner(ctx, v, id, slices.Contains(acceptLoss, id)) })
+		all.Go(rc.sched, func() { states[i] = rc.queryOwner(ctx, v, id, slices.Contains(acceptLoss, id)) })
 	}
-	all.Wait(s.sched)
+	all.Wait(rc.sched)
 	y := recovery.Survey{}
 	for i, id := range nodes {
 		y[id] = states[i]
@@ -74,17 +85,11 @@ func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss ...uint6
 	return y
 }
 
-func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss bool) (o recovery.Owner) {
-	if id == s.Self().ID {
-		o.Records, o.Registers = s.ownHoldings()
-		o.Corrupt = s.corruptTokens()
-		o.Epoch, o.OldestEpoch = v.Topology.Epoch, v.Topology.Epoch
-		if s.started.Load() {
-			o.OldestEpoch = s.OldestEpoch()
-		}
-		return o
+func (rc *Recoverer) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss bool) (o recovery.Owner) {
+	if id == rc.node.Self().ID {
+		return rc.node.ownState(v)
 	}
-	r, err := s.QueryStage(ctx, v.Members[id], &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch, AcceptLoss: acceptLoss})
+	r, err := rc.peers.QueryStage(ctx, v.Members[id], &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch, AcceptLoss: acceptLoss})
 	if err != nil {
 		return recovery.Owner{Records: recovery.Unknown, Registers: recovery.Unknown, Err: fmt.Errorf("query node %s: %w", v.NameOf(id), err)}
 	}
@@ -117,7 +122,7 @@ func (s *Server) Copies(ctx context.Context, askAll bool) []*api.Copy {
 			lists[i] = own
 		case p.Liveness == core.Up && (askAll || indexing || t.Change != nil || p.State.Problems != "" || p.State.HintBytes > 0):
 			all.Go(s.sched, func() {
-				r, _ := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}) // a node that fails is left out
+				r, _ := s.Peers.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}) // a node that fails is left out
 				lists[i] = r.GetCopies()
 			})
 		}

@@ -119,6 +119,15 @@ func (v *View) membersAfter(self uint64, skip int) iter.Seq[uint64] {
 // View returns the node's latest view, or nil until Start has found the cluster.
 func (s *Server) View() *View { return s.view.Load() }
 
+// knownView is like View, but returns the cached topology until Start has found the cluster.
+func (s *Server) knownView() *View { return cmp.Or(s.View(), s.cachedView.Load()) }
+
+// membership is the access that a part of the server has to its node's identity and latest view.
+type membership interface {
+	Self() core.Member
+	View() *View
+}
+
 // setView adopts t, unless the node already has a newer topology.
 //
 // It first caches t, whatever its source. The node will refuse older epochs even after a restart,
@@ -236,5 +245,5 @@ func (s *Server) OnPeerEpoch(epoch uint64) {
 	}
 }
 
-// Started reports whether Start has set the exported fields.
+// Started reports whether Start has set its fields.
 func (s *Server) Started() bool { return s.started.Load() }

@@ -41,7 +41,7 @@ func (p *process) knowsAddr(id uint64) bool {
 	if p.w.freeAddrs == nil { // no node has moved
 		return true
 	}
-	addr, _ := p.AddrOf(id)
+	addr, _ := p.Peers.AddrOf(id)
 	return addr == p.w.nodes[id-1].addr
 }
 

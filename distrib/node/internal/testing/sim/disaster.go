@@ -138,7 +138,7 @@ func (w *world) awaitRecovery(ctx context.Context, p *process) error {
 		return fmt.Errorf("the recovery has not begun; last failure: %v", w.remedies.lastFailure)
 	}
 	for end := w.now + recoveryTimeout; ; {
-		waiting := must(p.Progress(ctx, &api.RecoveryProgressRequest{})).Waiting
+		waiting := must(p.Recoverer.Progress(ctx, &api.RecoveryProgressRequest{})).Waiting
 		if len(waiting) == 0 {
 			return nil
 		}

@@ -29,7 +29,7 @@ func (w *world) forceRecovery(ctx context.Context, p *process) error {
 		before[n] = n.faultRecord
 	}
 	w.remedies.forcing = true
-	report, err := p.Recover(ctx, q)
+	report, err := p.Recoverer.Recover(ctx, q)
 	if report.GetNeeded() && w.harmsDone == harmsDone {
 		w.count("operator", "a recovery is forced")
 		if wasStarting {

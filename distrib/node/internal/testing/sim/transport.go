@@ -110,7 +110,7 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 	}
 	t.send(deadline, to, "merge", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		q.Handler.StartMerge(r, func(siblings int, err error) {
-			q.OnWrite(t.p.n.id, sent, r.Key)
+			q.DirtyMarker.OnWrite(t.p.n.id, sent, r.Key)
 			q.checkAnswer(r.Key, r.HintFor, true, err)
 			reply(siblings, err)
 		})
@@ -135,7 +135,7 @@ func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte,
 			q.checkAnswer(key, 0, true, err)
 			reply(result, err)
 		})
-		q.OnWrite(t.p.n.id, sent, key)
+		q.DirtyMarker.OnWrite(t.p.n.id, sent, key)
 	}, typed(done))
 }
 
@@ -144,7 +144,7 @@ func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, d
 	decisions = bytes.Clone(decisions)
 	t.send(deadline, to, "learn", t.p.w.copies(), func(q *process, reply func(any, error)) {
 		reply(q.Handler.Learn(context.Background(), decisions))
-		q.OnLearn(t.p.n.id, sent, decisions)
+		q.DirtyMarker.OnLearn(t.p.n.id, sent, decisions)
 	}, typed(done))
 }
 
@@ -189,7 +189,7 @@ func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHash
 	}
 	sent := t.sendTime()
 	return query(ctx, t, to, "hashes", func(q *process) ([]core.RangeHash, error) {
-		q.OnRangeHashes(t.p.n.id, sent, r)
+		q.DirtyMarker.OnRangeHashes(t.p.n.id, sent, r)
 		return q.Handler.RangeHashes(ctx, r)
 	})
 }
@@ -218,7 +218,7 @@ func (t transport) MergePage(ctx context.Context, to uint64, r *core.MergePageRe
 	return query(ctx, t, to, "merge page", func(q *process) (int, error) {
 		changed, err := q.Handler.MergePage(ctx, r)
 		for _, k := range r.Entries {
-			q.OnWrite(t.p.n.id, sent, k.Key)
+			q.DirtyMarker.OnWrite(t.p.n.id, sent, k.Key)
 		}
 		return changed, err
 	})
