@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console/query"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/gossip"
@@ -64,8 +65,7 @@ func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, er
 func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: &s.Handler, Addr: s.Peers.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
-		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions, MaxQueuedBytes: n.cfg.peerBytes(),
+		Node: peerNode{s}, Local: &s.Handler, Faults: &n.faults, Credentials: n.cfg.credentials(), MaxQueuedBytes: n.cfg.peerBytes(),
 	})
 	n.onClose(func() error {
 		c.Close()
@@ -79,9 +79,7 @@ func (n network) Transport() server.Transport {
 func (n *Node) registerServices() {
 	s := n.server
 	n.peers = transport.NewServer(transport.ServerOptions{
-		Self: n.identity, Versions: n.peerVersions, Handler: &s.Handler, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
-		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
-		OnRangeHashes: s.DirtyMarker.OnRangeHashes, OnWrite: s.DirtyMarker.OnWrite, OnLearn: s.DirtyMarker.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
+		Node: peerNode{s}, Handler: &s.Handler, Observer: s.DirtyMarker, Faults: &n.faults,
 		Limits: transport.Limits{MaxQueued: max(n.cfg.MaxOperations, minCalls), MaxQueuedBytes: n.cfg.peerBytes()},
 	})
 	n.peers.Register(n.grpc)
@@ -100,10 +98,24 @@ func (n *Node) registerServices() {
 // two coordinators.
 func (c *Config) peerBytes() int { return int(c.MaxOperationBytes / 3 * 4) }
 
-func (n *Node) identity() transport.Identity {
-	self := n.server.Self()
-	return transport.Identity{ClusterID: n.ClusterID(), Node: self.ID, Name: self.Name, Incarnation: self.Incarnation}
+// peerNode implements transport.Node.
+type peerNode struct{ *server.Server }
+
+func (p peerNode) Identity() transport.Identity {
+	self := p.Self()
+	return transport.Identity{ClusterID: p.Topology().ClusterID, Node: self.ID, Name: self.Name, Incarnation: self.Incarnation}
 }
+
+func (p peerNode) Versions() version.Window {
+	if v := p.View(); v != nil {
+		return version.Supported().From(v.Topology.ClusterVersion())
+	}
+	return version.Supported()
+}
+
+func (p peerNode) AddrOf(id uint64) (string, bool)          { return p.Peers.AddrOf(id) }
+func (p peerNode) Admit(from, epoch uint64) (func(), error) { return p.Rebalancer.Admit(from, epoch) }
+func (p peerNode) AnswerClock() core.ClockReply             { return p.Time.Answer() }
 
 // connPool holds gRPC connections to other nodes, for calls that do not use the peer transport.
 type connPool struct {

@@ -28,14 +28,6 @@ func (n *Node) checkDirectory(context.Context) (err error) {
 	return err
 }
 
-// peerVersions returns the protocol versions that this node accepts from its peers.
-func (n *Node) peerVersions() version.Window {
-	if v := n.view(); v != nil {
-		return version.Supported().From(v.Topology.ClusterVersion())
-	}
-	return version.Supported()
-}
-
 // release returns the name of this build, such as "1.2.0" or "0.2.0-dev+3f9c2ab".
 var release = sync.OnceValue(func() string {
 	name, details, _ := strings.Cut(cli.Version(), " ")
@@ -96,7 +88,7 @@ func (n *Node) hello(ctx context.Context, c api.MembershipClient, r *api.HelloRe
 	if err != nil {
 		return nil, err
 	}
-	if _, err := n.peerVersions().Negotiate(response.Self.GetName(), version.Parse(response.Versions)); err != nil {
+	if _, err := (peerNode{n.server}).Versions().Negotiate(response.Self.GetName(), version.Parse(response.Versions)); err != nil {
 		return nil, errors.New(err.Error()) // must not match version.ErrIncompatible
 	}
 	return response, nil

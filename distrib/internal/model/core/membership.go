@@ -202,6 +202,16 @@ var ErrMetaDown = errors.New("the metadata store is unavailable, so the topology
 // ErrOtherCluster is returned if a topology belongs to a different cluster than the node.
 var ErrOtherCluster = errors.New("wrong cluster")
 
+// Cluster is a node's access to the latest topology that it knows.
+type Cluster interface {
+	Topology() *Topology
+	// NameOf returns the name of a node, for responses and errors.
+	NameOf(id uint64) string
+	// UpdateTopology replaces the stored topology with the result of next, unless that is nil. It
+	// may call next several times.
+	UpdateTopology(ctx context.Context, next func(t *Topology) *Topology) error
+}
+
 // MetaStore stores the topology. Reads and writes of keys do not depend on it, because every node
 // caches the last topology that it saw.
 type MetaStore interface {

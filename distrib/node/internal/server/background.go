@@ -49,8 +49,8 @@ func (s *Server) startBackground() {
 
 func (s *Server) newReclaimer() *reclaim.Reclaimer {
 	return &reclaim.Reclaimer{
-		Store: s.Store(), Data: s.Data, Hints: s.Hints, Time: s.Time, Disk: s.opts.Disk, Topology: s.topology, Logger: s.opts.Logger,
-		Pacer: s.transferRate.NewPacer(s.busy),
+		Store: s.Store(), Data: s.Data, Hints: s.Hints, Time: s.Time, Disk: s.opts.Disk, Topology: s.Topology, Logger: s.opts.Logger,
+		Pacer: s.transferRate.NewPacer(s.Busy),
 	}
 }
 

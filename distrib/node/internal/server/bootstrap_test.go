@@ -180,7 +180,7 @@ func TestFounderCrashesBeforePeersHear(t *testing.T) {
 		restarted.stored.Identity = &recovery.Identity{ClusterID: cluster, ID: 1, Name: "a"}
 		require.NoError(t, restarted.findCluster(ctx))
 		require.NoError(t, peer.findCluster(ctx))
-		require.Equal(t, cluster, peer.topology().ClusterID)
+		require.Equal(t, cluster, peer.Topology().ClusterID)
 	})
 }
 

@@ -29,7 +29,7 @@ const PropagationTimeout = 2 * time.Second
 
 // persistView caches the node's topology on disk, which is step 1 of the overview.
 func (s *Server) persistView() (*api.StageResponse, error) {
-	t := s.topology()
+	t := s.Topology()
 	if err := s.opts.Metadata.Save(t); err != nil {
 		return nil, status.Errorf(codes.Unavailable, "node %s: %v", s.opts.Self.Name, err)
 	}
@@ -48,7 +48,7 @@ func (s *Server) awaitPersisted(ctx context.Context, t *core.Topology) (unconfir
 // ConfirmDrops performs step 2 for the node's current topology. It returns the names of the nodes
 // that have not confirmed.
 func (s *Server) ConfirmDrops(ctx context.Context) (unconfirmed []string) {
-	asked := s.topology()
+	asked := s.Topology()
 	unconfirmed = s.awaitPersisted(ctx, asked)
 	if len(unconfirmed) == 0 {
 		// After a failure, confirmMissedDrops tries again.

@@ -107,7 +107,7 @@ func (s *Server) pollEtcdMembers() func(context.Context) {
 		}
 		// Until a starting peer sends its topology, the incarnation that it knows may be the
 		// running one or a lost one with the same number.
-		s.EtcdGate.release(ctx, s.topology(), slices.DeleteFunc(replies, func(h *helloReply) bool {
+		s.EtcdGate.release(ctx, s.Topology(), slices.DeleteFunc(replies, func(h *helloReply) bool {
 			return h.KnownIncarnation > s.stored.Incarnation && h.topology == nil && h.Gossip == ""
 		}))
 		ticks++

@@ -37,7 +37,7 @@ type HealthReport struct {
 func (s *Server) SurveyHealth(ctx context.Context) map[uint64]HealthReport {
 	ctx, cancel := s.sched.WithTimeout(ctx, clockoffset.ProbeTimeout+2*tick)
 	defer cancel()
-	t := s.topology()
+	t := s.Topology()
 	nodes := slices.Concat(t.Members, t.Joining)
 	reports := make([]HealthReport, len(nodes))
 	var all sched.WaitGroup

@@ -97,7 +97,7 @@ func (s *HintSender) drain(ctx context.Context, target uint64) (sent int, more b
 	meter := s.meters.Start("hints", float64(backlog))
 	defer meter.Stop()
 	var end time.Time // of the turn, which begins after any other drain
-	sent, err = s.hints.Drain(ctx, target, nil, func(page []core.PageEntry) error {
+	sent, err = s.hints.Drain(ctx, target, s.rebalancer, nil, func(page []core.PageEntry) error {
 		now := s.sched.Now()
 		if end.IsZero() {
 			end = now.Add(hintTurn)

@@ -25,7 +25,7 @@ var errNoUsableTime = errors.New("too few nodes agree on a time after this node'
 // latest replies of the peers.
 func (s *Server) decideStart(ctx context.Context) (floor uint64, replies []*helloReply, err error) {
 	m := s.Self()
-	info := recovery.ClusterInfo{ClusterID: s.topology().ClusterID, ID: m.ID, Incarnation: m.Incarnation}
+	info := recovery.ClusterInfo{ClusterID: s.Topology().ClusterID, ID: m.ID, Incarnation: m.Incarnation}
 	// Recover reads the flag while queryLastIncarnation waits.
 	s.storeIsStale.Store(s.stored.IsStale(withView(info, s.View())))
 	for attempt := 0; ; attempt++ {

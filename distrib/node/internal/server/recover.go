@@ -71,6 +71,9 @@ type recoveringNode interface {
 	ownState(v *View) recovery.Owner
 }
 
+// LossAccepted implements repair.Recoverer.
+func (rc *Recoverer) LossAccepted() bool { return rc.lossAccepted.Load() }
+
 func (rc *Recoverer) epoch() uint64 { return rc.node.View().Topology.Epoch }
 
 // Recover implements api.RecoveryServer. It may be called while Start is waiting for other nodes.
@@ -110,14 +113,14 @@ func (rc *Recoverer) tryRecover(ctx context.Context, r *api.RecoverRequest) (*ap
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	y := rc.survey(ctx, survivors)
+	y := rc.Survey(ctx, survivors)
 	if err := checkSurvivors(v, survivors, y); err != nil {
 		return nil, err
 	}
 	if rc.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].Epoch > v.Topology.Epoch }) {
 		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
-	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, rc.versionTime())
+	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, rc.VersionTime())
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
@@ -266,7 +269,7 @@ func (rc *Recoverer) announceRecovery(ctx context.Context, survivors, emptied []
 	}
 	for attempt := 1; ; attempt++ {
 		asked := rc.epoch()
-		y := rc.survey(ctx, survivors, emptied...)
+		y := rc.survey(ctx, survivors, emptied)
 		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].Epoch >= max(asked, epoch) })
 		if len(survivors) == 0 {
 			return nil
@@ -295,7 +298,7 @@ func (rc *Recoverer) Progress(ctx context.Context, _ *api.RecoveryProgressReques
 		members = append(members, m.ID)
 	}
 	members = topology.Remaining(t, members)
-	y := rc.survey(ctx, members)
+	y := rc.Survey(ctx, members)
 	for _, id := range members {
 		switch o := y[id]; {
 		case o.Err != nil:
@@ -313,9 +316,9 @@ func (rc *Recoverer) Progress(ctx context.Context, _ *api.RecoveryProgressReques
 	return r, nil
 }
 
-// versionTime returns the time for topology.RaiseVersions. It prefers the cluster's time, because a
+// VersionTime returns the time for topology.RaiseVersions. It prefers the cluster's time, because a
 // later restore could not outrun the versions from a clock that is ahead.
-func (rc *Recoverer) versionTime() time.Time {
+func (rc *Recoverer) VersionTime() time.Time {
 	if measured, err := rc.time.Measured(); err == nil {
 		return measured.Latest
 	}

@@ -229,7 +229,7 @@ func (s *Server) openStorage() (err error) {
 		_ = store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow)
 	}
 	s.actorEpochs.StartFor(s.View().Topology.ClusterID, s.opts.Now())
-	isOrphan := func(key []byte) bool { return s.topology().IsOrphan(key) }
+	isOrphan := func(key []byte) bool { return s.Topology().IsOrphan(key) }
 	s.Watches = watch.NewHub(s.sched, service.MaxWatches)
 	s.Data = replica.New(replica.Options{
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
@@ -241,11 +241,6 @@ func (s *Server) openStorage() (err error) {
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes, Bulk: s.opts.Bulk,
 		Pacer: transfer.NewBucket(s.sched, s.opts.HintRate).NewPacer(nil), Scheduler: s.sched, NodeName: s.NameOf,
-		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
-		PinView: func() (release func()) {
-			_, release = s.Rebalancer.View()
-			return release
-		},
 	})
 	if err != nil {
 		return err
@@ -255,16 +250,16 @@ func (s *Server) openStorage() (err error) {
 	return err
 }
 
-// onReap releases the memory that a reaped key still uses.
-func (s *Server) onReap(key []byte, record core.Record) {
+// OnReap releases the memory that a reaped key still uses.
+func (s *Server) OnReap(key []byte, record core.Record) {
 	s.Linear.Forget(key)
 	if s.opts.OnReap != nil {
 		s.opts.OnReap(key, record)
 	}
 }
 
-// updateRegister implements topology.Options.UpdateRegister.
-func (s *Server) updateRegister(ctx context.Context, key []byte) error {
+// UpdateRegister implements topology.Node.
+func (s *Server) UpdateRegister(ctx context.Context, key []byte) error {
 	var err error
 	ended := make(chan struct{})
 	cancel := s.Linear.StartOperate(ctx, key, register.Operation{Kind: register.Barrier}, func(_ *linear.Result, failure error) {
@@ -278,8 +273,8 @@ func (s *Server) updateRegister(ctx context.Context, key []byte) error {
 	return err
 }
 
-// busy reports whether the node is coordinating an operation.
-func (s *Server) busy() bool {
+// Busy reports whether the node is coordinating an operation.
+func (s *Server) Busy() bool {
 	operations, _ := s.Linear.Admitted()
 	return operations > 0
 }
@@ -290,10 +285,11 @@ func (s *Server) connectComponents() (err error) {
 	s.transport = peers
 	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
 	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
-	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.DirtyMarker.mark
+	o.Detector = s.Gossip
+	o.MarkDirty = s.DirtyMarker.mark
 	o.Congested = func(node uint64) bool { return peers.Congested(node) }
 	rt := coordinator.NewRuntime(o)
-	background := transfer.Transport{Pacer: transfer.Pacer{Scheduler: s.sched, Busy: s.busy}, Peers: peers}
+	background := transfer.Transport{Pacer: transfer.Pacer{Scheduler: s.sched, Busy: s.Busy}, Peers: peers}
 	s.Rebalancer, err = topology.New(s.rebalancerOptions(background))
 	if err != nil {
 		return err
@@ -301,32 +297,23 @@ func (s *Server) connectComponents() (err error) {
 	if err := s.Rebalancer.Adopt(s.View().Topology); err != nil {
 		return err
 	}
-	s.Repairer = repair.New(s.repairOptions(background))
 	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.StoreMonitor.check(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
 		Slow: func() bool { return s.StoreMonitor.Speed().Slow },
 	})
-	s.Handler = handler.Handler{
-		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
-		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: s.busy,
-		StartForwarded: s.startForwarded, SalvageKeys: s.Repairer.SalvageKeys, AcceptDelegation: s.Repairer.AcceptDelegation,
-		Restoring: func() bool { return s.topology().Restoring() != nil }, AwaitedOwners: s.Repairer.AwaitedOwners,
-	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
 		AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
+	s.Repairer = repair.New(s.repairOptions(background))
+	s.Handler = handler.Handler{
+		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
+		Node: s, Placement: s.Rebalancer, Repairer: s.Repairer,
+	}
 	s.Service = service.New(service.Options{
-		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
-		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
-		Secret:     func() []byte { return s.View().Topology.Secret },
-		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
+		Self: self.Name, Node: s, Quorum: s.Quorum, Linear: s.Linear, Sync: s.writeSync(), Now: s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: hotkey.NewDetector(s.sched.Now), Logger: s.opts.Logger,
-		CanServe: func() error {
-			return cmp.Or(s.View().Topology.Restoring(), s.StoreMonitor.check(), s.checkCertificate())
-		},
-
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
 	})
 	s.HintSender = &HintSender{
@@ -337,8 +324,8 @@ func (s *Server) connectComponents() (err error) {
 	s.peerSync = &peerSync{node: s, peers: s.Peers, gossip: s.Gossip, state: s.state, store: s.Store(), hints: s.Hints, sched: s.sched, logger: s.opts.Logger}
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
-		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.Peers.AwaitEpoch, DrainHints: s.HintSender.drain, NameOf: s.NameOf,
-		Topology: s.topology, Pacer: s.transferRate.NewPacer(s.busy), CheckStore: s.StoreMonitor.check, BulkRoom: s.opts.BulkRoom,
+		Cluster: s, AwaitEpoch: s.Peers.AwaitEpoch, DrainHints: s.HintSender.drain,
+		Pacer: s.transferRate.NewPacer(s.Busy), CheckStore: s.StoreMonitor.check, BulkRoom: s.opts.BulkRoom,
 	}
 	if s.Decision.Dirty {
 		return s.Repairer.MarkOwnedDirty()
@@ -346,9 +333,12 @@ func (s *Server) connectComponents() (err error) {
 	return nil
 }
 
-// checkCertificate returns an error if the node is revoked. Its replica is then stale, and its
-// writes would reach no other node.
-func (s *Server) checkCertificate() error {
+// CanServe returns an error while the node must reject the operations of clients.
+func (s *Server) CanServe() error {
+	if err := cmp.Or(s.Topology().Restoring(), s.StoreMonitor.check()); err != nil {
+		return err
+	}
+	// The replica of a revoked node is stale, and its writes would reach no other node.
 	if s.opts.IsRevoked != nil && s.opts.IsRevoked() {
 		return fmt.Errorf("the certificate of node %s is revoked; use another node: %w", s.opts.Self.Name, core.ErrRefused)
 	}
@@ -359,11 +349,8 @@ func (s *Server) rebalancerOptions(background core.Transport) topology.Options {
 	return topology.Options{
 		Self: s.Self().ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
 		Meta: adoptingMetadata{s.checkedMetadata(), s.onTopology}, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.Peers.QueryStage,
-		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
-		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
-		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
-		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
-		Time: s.Time, Scheduler: s.sched, Pacer: s.transferRate.NewPacer(s.busy), Logger: s.opts.Logger,
+		Node: s, ReapAfter: s.opts.ReapAfter, Placements: s.opts.Placements,
+		Time: s.Time, Scheduler: s.sched, Pacer: s.transferRate.NewPacer(s.Busy), Logger: s.opts.Logger,
 	}
 }
 
@@ -372,13 +359,18 @@ func (s *Server) repairOptions(background core.Transport) repair.Options {
 	return repair.Options{
 		Self: s.Self(), Store: s.guard(), Recovery: s.Recovery, Data: s.Data, Hints: s.Hints, Dirty: s.Dirty, Rebalancer: s.Rebalancer,
 		Transport: background, Meters: &s.meters, Scheduler: s.sched, Logger: o.Logger, JustJoined: s.justJoined, Corruptions: s.corruptions,
-		Topology: s.topology, UpdateTopology: s.UpdateTopology, NameOf: s.NameOf, Liveness: s.Gossip.Liveness, Peers: s.Gossip.Members,
-		ReadDecided:  func(ctx context.Context, key []byte) (core.Record, error) { return s.Quorum.ReadDecided(ctx, key) },
-		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.Recoverer.survey(ctx, nodes) },
-		LossAccepted: s.Recoverer.lossAccepted.Load, VersionTime: s.Recoverer.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
+		Cluster: s, Gossip: s.Gossip, Recoverer: s.Recoverer, ReadDecided: s.Quorum.ReadDecided, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
 		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, DigestLeafBytes: o.DigestLeafBytes, Stalls: &s.Stalls,
-		Copies: s.transferRate.NewPacer(s.busy), Comparisons: s.repairRate.NewPacer(s.busy), Digests: s.repairRate.NewPacer(s.busy),
+		Copies: s.transferRate.NewPacer(s.Busy), Comparisons: s.repairRate.NewPacer(s.Busy), Digests: s.repairRate.NewPacer(s.Busy),
 	}
+}
+
+// PersistEpoch implements topology.Node.
+func (s *Server) PersistEpoch(epoch uint64) error { return s.Recovery.RaiseFence(epoch) }
+
+// CanRemoveDead implements topology.Node.
+func (s *Server) CanRemoveDead(ctx context.Context, dead []uint64) error {
+	return s.Repairer.CanRemoveDead(ctx, dead)
 }
 
 // Rebuilt reports whether the node has all of its records and registers.
@@ -392,15 +384,15 @@ const completeWait = 3 * time.Second
 // that is down. This node can do everything except serve reads from its own replica meanwhile.
 func (s *Server) AwaitComplete(ctx context.Context) {
 	for end := s.sched.Now().Add(completeWait); s.sched.Now().Before(end) && ctx.Err() == nil; {
-		if s.Rebuilt() && !topology.WillAutoJoin(s.topology(), s.Self().ID) {
+		if s.Rebuilt() && !topology.WillAutoJoin(s.Topology(), s.Self().ID) {
 			return
 		}
 		_ = sched.Sleep(ctx, s.sched, 10*time.Millisecond) // the loop checks ctx
 	}
 }
 
-// canLeave returns an error if the node cannot leave the cluster yet.
-func (s *Server) canLeave() error {
+// CanLeave returns an error if the node cannot leave the cluster yet.
+func (s *Server) CanLeave() error {
 	if s.opts.Metadata.HasMember() {
 		return errors.New("the node still runs an etcd member, which must move to another node first")
 	}

@@ -280,13 +280,13 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 			return err
 		}
 	}
-	s.EtcdGate.release(ctx, s.topology(), replies)
+	s.EtcdGate.release(ctx, s.Topology(), replies)
 	store := s.Store()
 	if err := s.recordLoss(); err != nil {
 		return err
 	}
 	m := s.Self()
-	identity := recovery.Identity{ClusterID: s.topology().ClusterID, ID: m.ID, Name: m.Name}
+	identity := recovery.Identity{ClusterID: s.Topology().ClusterID, ID: m.ID, Name: m.Name}
 	if s.actorEpochs, err = recovery.MarkStarted(store, identity, s.Decision.Rebuild, s.opts.Sync, floor); err != nil {
 		return err
 	}
@@ -386,7 +386,7 @@ func (s *Server) isConfirmed(v *View) bool { return v.revision > 0 && s.opts.Met
 // adoptFromPeers adopts the newest topology in replies, if it is newer than the node's view. It
 // fails if that topology shows that the node was removed.
 func (s *Server) adoptFromPeers(replies []*helloReply) error {
-	if t := newestTopology(s.topology(), replies); t.Epoch > s.epoch() {
+	if t := newestTopology(s.Topology(), replies); t.Epoch > s.epoch() {
 		return errors.Join(s.checkRemoved(t), s.setView(t, 0))
 	}
 	return nil

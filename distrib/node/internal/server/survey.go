@@ -67,9 +67,14 @@ func (s *Server) ownState(v *View) recovery.Owner {
 	return o
 }
 
-// survey queries the given nodes concurrently. Each other node in acceptLoss accepts its loss, if
-// it has this node's epoch.
-func (rc *Recoverer) survey(ctx context.Context, nodes []uint64, acceptLoss ...uint64) recovery.Survey {
+// Survey queries the given nodes concurrently.
+func (rc *Recoverer) Survey(ctx context.Context, nodes []uint64) recovery.Survey {
+	return rc.survey(ctx, nodes, nil)
+}
+
+// survey is like Survey. Each other node in acceptLoss accepts its loss, if it has this node's
+// epoch.
+func (rc *Recoverer) survey(ctx context.Context, nodes, acceptLoss []uint64) recovery.Survey {
 	ctx, cancel := rc.sched.WithTimeout(ctx, 2*tick)
 	defer cancel()
 	v, states := rc.node.View(), make([]recovery.Owner, len(nodes))
@@ -108,7 +113,7 @@ func (rc *Recoverer) queryOwner(ctx context.Context, v *View, id uint64, acceptL
 func (s *Server) Copies(ctx context.Context, askAll bool) []*api.Copy {
 	ctx, cancel := s.sched.WithTimeout(ctx, tick)
 	defer cancel()
-	t := s.topology()
+	t := s.Topology()
 	peers := s.Gossip.Members()
 	nodes := slices.Concat(t.Members, t.Joining)
 	own := s.meters.List()

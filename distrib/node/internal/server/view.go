@@ -161,10 +161,10 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 	}
 }
 
-// startForwarded executes a peer's linearizable operation, unless this node has failed to adopt a
+// StartForwarded executes a peer's linearizable operation, unless this node has failed to adopt a
 // later topology, for example on a full disk. Its ballots would then lose to every ballot of that
 // epoch, and the operation would time out here although another owner can execute it.
-func (s *Server) startForwarded(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+func (s *Server) StartForwarded(deadline time.Time, key, operation []byte, done func([]byte, error)) {
 	if epoch := s.unadoptedEpoch.Load(); epoch > s.epoch() {
 		done(nil, fmt.Errorf("node %s has failed to store topology epoch %d: %w", s.opts.Self.Name, epoch, core.ErrRefused))
 		return
@@ -188,7 +188,8 @@ func (s *Server) ReadRing() *ring.Ring {
 	return v.ReadRing()
 }
 
-func (s *Server) topology() *core.Topology { return s.View().Topology }
+// Topology returns the topology of the latest view.
+func (s *Server) Topology() *core.Topology { return s.View().Topology }
 
 func (s *Server) epoch() uint64 { return s.View().Topology.Epoch }
 

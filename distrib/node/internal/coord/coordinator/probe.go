@@ -35,7 +35,7 @@ type probe struct {
 
 // Probe checks whether a node that is marked down is reachable, by sending it a digest read of key.
 // Operations probe only if they cannot reach a quorum without the node. Probe calls done with the
-// result, possibly before it returns. A reply is also passed to Options.Observe, so that the
+// result, possibly before it returns. A reply is also passed to Options.Detector, so that the
 // failure detector marks the node up again.
 func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
 	s := &rt.probes

@@ -47,13 +47,8 @@ type Options struct {
 	// CanServe returns an error if the node must reject new operations. If it is nil, the node
 	// always serves.
 	CanServe func() error
-	// Liveness returns the failure detector's status for a peer. Suspect nodes are tried last and
-	// nodes that are down are skipped. If it is nil, every node is up. The local node is always up.
-	Liveness func(node uint64) core.Liveness
-	// Observe feeds the failure detector with the result of each request to a peer. err is nil if
-	// the peer replied, even with a rejection. Otherwise it is core.ErrUnreachable or another
-	// reason for the missing reply. Observe is optional.
-	Observe func(node uint64, err error)
+	// Detector is optional. Without it, every node is up.
+	Detector FailureDetector
 	// NodeName returns a node's name for error messages. The default has the form "node 7".
 	NodeName func(node uint64) string
 	// MarkDirty is called with a key whose replicas may have diverged, for example because a write
@@ -88,6 +83,17 @@ type Options struct {
 	Scheduler sched.Scheduler
 }
 
+// FailureDetector tracks which peers are up.
+type FailureDetector interface {
+	// Liveness returns the status of a peer. Suspect nodes are tried last, and nodes that are down
+	// are skipped.
+	Liveness(node uint64) core.Liveness
+	// Observe receives the result of each request to a peer. err is nil if the peer replied, even
+	// with a rejection. Otherwise it is core.ErrUnreachable or another reason for the missing
+	// reply.
+	Observe(node uint64, err error)
+}
+
 // Runtime is the state that one node's quorum and linearizable coordinators share. Its fields must
 // not be modified once operations have started.
 type Runtime struct {
@@ -109,16 +115,6 @@ type Runtime struct {
 func NewRuntime(opts Options) *Runtime {
 	if opts.CanServe == nil {
 		opts.CanServe = func() error { return nil }
-	}
-	peerLiveness := opts.Liveness
-	opts.Liveness = func(node uint64) core.Liveness {
-		if node == opts.Self || peerLiveness == nil {
-			return core.Up
-		}
-		return peerLiveness(node)
-	}
-	if opts.Observe == nil {
-		opts.Observe = func(uint64, error) {}
 	}
 	if opts.NodeName == nil {
 		opts.NodeName = core.UnknownNodeName
@@ -147,6 +143,20 @@ func NewRuntime(opts Options) *Runtime {
 // start an operation concurrently.
 func (rt *Runtime) Wait() { rt.Work.Wait(rt.Scheduler) }
 
+// Liveness returns the failure detector's status for a node. The local node is always up.
+func (rt *Runtime) Liveness(node uint64) core.Liveness {
+	if node == rt.Self || rt.Detector == nil {
+		return core.Up
+	}
+	return rt.Detector.Liveness(node)
+}
+
+func (rt *Runtime) observe(node uint64, err error) {
+	if rt.Detector != nil {
+		rt.Detector.Observe(node, err)
+	}
+}
+
 // ObserveReply passes the result of a request to the failure detector, and returns the current
 // time. It ignores expired and canceled requests, because a deadline may be the caller's and then
 // proves nothing about the node. Use ReportUnresponsive for a replica timeout.
@@ -157,9 +167,9 @@ func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
 		rt.Peers.Get(node).RecordReply(now)
 	case replied(err):
 		rt.Peers.Get(node).RecordReply(now)
-		rt.Observe(node, nil)
+		rt.observe(node, nil)
 	case !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled):
-		rt.Observe(node, err)
+		rt.observe(node, err)
 	}
 	return now
 }
@@ -174,14 +184,14 @@ func (rt *Runtime) TakeRetryToken(now time.Time, node uint64) bool {
 	return rt.Peers.Get(node).SilentSince(now.Add(-busySilence)) || rt.retries.Take()
 }
 
-// ErrNoResponse is passed to Options.Observe for a node whose reply timed out.
+// ErrNoResponse is passed to Options.Detector for a node whose reply timed out.
 var ErrNoResponse = errors.New("no response before the timeout")
 
 // ReportUnresponsive reports to the failure detector that requests to these nodes timed out.
 func (rt *Runtime) ReportUnresponsive(nodes []uint64) {
 	for _, node := range nodes {
 		if node != rt.Self {
-			rt.Observe(node, ErrNoResponse)
+			rt.observe(node, ErrNoResponse)
 		}
 	}
 }

@@ -150,6 +150,9 @@ func (s *cluster) owners(key string) (list []*node) {
 	return list
 }
 
+func (n *node) Liveness(id uint64) core.Liveness { return n.peerStatus[id] }
+func (n *node) Observe(uint64, error)            {}
+
 func (n *node) start() {
 	n.life = new(int)
 	// Group commit would start a goroutine.
@@ -164,12 +167,13 @@ func (n *node) start() {
 			}
 			return n.s.view, func() {}
 		},
-		Liveness:  func(id uint64) core.Liveness { return n.peerStatus[id] },
+		Detector:  n,
 		MarkDirty: func(key []byte) { n.s.dirty[string(key)] = true },
 		NodeName:  n.name,
 		Go:        func(f func()) { n.do(n.life, n.s.between(0, 100*time.Microsecond), f) },
 	}), Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, StoredBytes: h.Data.StoredBytes})
-	h.View, h.StartForwarded = n.c.View, n.c.StartForwarded
+	h.Placement = handlertest.View(n.c.View)
+	h.Node = handlertest.Proposer(n.c.StartForwarded)
 	n.handler = h
 }
 

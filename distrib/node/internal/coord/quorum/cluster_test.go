@@ -96,15 +96,15 @@ func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
 	// Tests count round trips by the clock, so an fsync must not wait for more writers.
 	n.Node = handlertest.Start(c.t, replica.Options{Store: n.store, Node: id, SyncIntervalLimit: -1})
-	n.View = func() (*ring.View, func()) {
+	n.Placement = handlertest.View(func() (*ring.View, func()) {
 		return ring.Steady(c.ring).WithEpoch(c.epoch).WithFloor(c.floor), func() {}
-	}
-	n.StartForwarded = func(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	})
+	n.Handler.Node = handlertest.Proposer(func(deadline time.Time, key, operation []byte, done func([]byte, error)) {
 		c.server(id).opts.Linear.StartForwarded(deadline, key, operation, done)
-	}
+	})
 }
 
-func (c *cluster) liveness(id uint64) core.Liveness {
+func (c *cluster) Liveness(id uint64) core.Liveness {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.down[id] {
@@ -113,7 +113,7 @@ func (c *cluster) liveness(id uint64) core.Liveness {
 	return c.peerStatus[id]
 }
 
-func (c *cluster) observe(id uint64, err error) {
+func (c *cluster) Observe(id uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, known := range []error{nil, core.ErrUnreachable, context.DeadlineExceeded, err} {
@@ -136,10 +136,9 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 	c.incarnations++ // each coordinator needs its own ballots
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self:          id,
-		View:          c.nodes[id].View,
+		View:          c.nodes[id].Placement.View,
 		Transport:     handlertest.Async{Transport: &link{c, id}},
-		Liveness:      c.liveness,
-		Observe:       c.observe,
+		Detector:      c,
 		NodeName:      func(id uint64) string { return fmt.Sprintf("n%d", id) },
 		MaxOperations: c.admission.MaxOperations,
 		MaxBytes:      c.admission.MaxBytes,
@@ -200,7 +199,7 @@ func (c *cluster) heal() {
 	c.mu.Unlock()
 	for id, n := range c.nodes {
 		for _, kept := range n.Hints.Backlogs() {
-			_, err := n.Hints.Drain(c.t.Context(), kept.Target, nil, func(page []core.PageEntry) error {
+			_, err := n.Hints.Drain(c.t.Context(), kept.Target, anyRoute{}, nil, func(page []core.PageEntry) error {
 				return errOf((&link{c, id}).MergePage(c.t.Context(), kept.Target, &core.MergePageRequest{Entries: page}))
 			})
 			require.NoError(c.t, err)
@@ -456,3 +455,9 @@ func TestQuorumAll(t *testing.T) {
 		require.Equal(t, &SizeError{"R", 4, 3}, errors.Unwrap(err))
 	})
 }
+
+// anyRoute is a hint.Router that blocks no hint.
+type anyRoute struct{}
+
+func (anyRoute) CheckDelivery(uint64, []byte) (uint64, error) { return 0, nil }
+func (anyRoute) View() (*ring.View, func())                   { return nil, func() {} }

@@ -77,7 +77,7 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 			seen = r.Context
 			require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, r.Acks)
 			for _, k := range c.nodes[5].Hints.Backlogs() {
-				_, err := c.nodes[5].Hints.Drain(t.Context(), k.Target, nil, func([]core.PageEntry) error { return nil })
+				_, err := c.nodes[5].Hints.Drain(t.Context(), k.Target, anyRoute{}, nil, func([]core.PageEntry) error { return nil })
 				require.NoError(t, err)
 				hintsFor = append(hintsFor, k.Target)
 			}

@@ -53,12 +53,11 @@ func benchClient(b *testing.B) api.KVClient {
 	co := coordinator.NewRuntime(coordinator.Options{
 		Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: handlertest.Async{Transport: nodes},
 	})
-	names := map[uint64]string{1: "n1", 2: "n2", 3: "n3"}
 	s := New(Options{
 		Self:   "n1",
 		Quorum: quorum.New(co, quorum.Options{}),
 		Linear: linear.New(co, linear.Options{}),
-		Name:   func(id uint64) string { return names[id] },
+		Node:   &fixedNode{},
 	})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(b, err)

@@ -87,12 +87,12 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
 		n := &node{store: storetest.NewMem()}
 		n.Node = handlertest.Start(t, replica.Options{Store: n.store, Node: id})
-		n.View = c.view
-		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: n.View,
-			Transport: handlertest.Async{Transport: c}, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
+		n.Placement = handlertest.View(c.view)
+		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: c.view,
+			Transport: handlertest.Async{Transport: c}, Detector: c, ReplicaTimeout: time.Minute, NodeName: c.name})
 		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: n.Incarnation, HLC: n.Clock})
 		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear, SyncAsync: n.Data.SyncAsync})
-		n.StartForwarded = n.linear.StartForwarded
+		n.Handler.Node = handlertest.Proposer(n.linear.StartForwarded)
 		t.Cleanup(rt.Wait)
 		c.nodes[id] = n
 	}
@@ -112,11 +112,20 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 // options returns the options for a service on the node id.
 func (c *cluster) options(id uint64) Options {
 	return Options{
-		Self: c.name(id), Quorum: c.nodes[id].quorum, Linear: c.nodes[id].linear, Name: c.name, Now: c.now,
-		Namespaces: testNamespaces, Secret: func() []byte { return []byte("secret") },
+		Self: c.name(id), Quorum: c.nodes[id].quorum, Linear: c.nodes[id].linear, Now: c.now,
+		Node:    &fixedNode{Namespaces: testNamespaces(), Secret: []byte("secret")},
 		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate,
 	}
 }
+
+// fixedNode is a Node that always serves, and has a constant topology.
+type fixedNode core.Topology
+
+func (n *fixedNode) Topology() *core.Topology { return (*core.Topology)(n) }
+func (*fixedNode) NameOf(id uint64) string    { return fmt.Sprintf("n%d", id) }
+func (*fixedNode) CanServe() error            { return nil }
+
+func (c *cluster) Observe(uint64, error) {}
 
 func (c *cluster) view() (*ring.View, func()) {
 	c.mu.Lock()
@@ -177,7 +186,7 @@ func (c *cluster) advance(d time.Duration) {
 	c.time = c.time.Add(d)
 }
 
-func (c *cluster) liveness(id uint64) core.Liveness {
+func (c *cluster) Liveness(id uint64) core.Liveness {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.markedDown[id] {

@@ -105,15 +105,15 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	}
 	var owners, others []string
 	for _, node := range e.Owners {
-		owners = append(owners, s.opts.Name(node))
+		owners = append(owners, s.opts.Node.NameOf(node))
 	}
 	acknowledged := 0
 	for _, r := range e.Replicas {
-		name := s.opts.Name(r.Node)
+		name := s.opts.Node.NameOf(r.Node)
 		state := &api.ReplicaState{Node: name, State: r.State.String()}
 		f.Replicas = append(f.Replicas, state)
 		if r.FallbackFor != 0 {
-			name += " for " + s.opts.Name(r.FallbackFor)
+			name += " for " + s.opts.Node.NameOf(r.FallbackFor)
 		}
 		if r.State == coordinator.Acknowledged {
 			acknowledged++

@@ -21,7 +21,7 @@ func TestFrozenTokens(t *testing.T) {
 	testenv.AddSample(s, "context", past, core.AppendContext(nil, key, past), func(b []byte) (vclock.Clock, error) {
 		return core.DecodeContext(key, b)
 	})
-	server := &Server{opts: Options{Secret: func() []byte { return []byte("secret") }}}
+	server := &Server{opts: Options{Node: &fixedNode{Secret: []byte("secret")}}}
 	ticket := &quorum.Ticket{Epoch: 200, W: 2, Unread: []uint64{3}, Version: distrib.Sibling{
 		Dot: vclock.Dot{Actor: actor, Counter: 5}, Past: past, Value: distrib.Value{Data: []byte{}, Time: 6, Expires: 7},
 	}}

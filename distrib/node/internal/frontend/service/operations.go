@@ -107,13 +107,11 @@ func (c *call) del(q *api.DeleteRequest) (cancel func(cause error)) {
 	return c.write(q, distrib.Value{Deleted: true, Time: at}, 0, now, cmp.Or(refused, err))
 }
 
-// timestamp returns the timestamp of a new write. It checks Options.CanServe first, because the
+// timestamp returns the timestamp of a new write. It checks Node.CanServe first, because the
 // clock may have to wait for a store that hangs.
 func (s *Server) timestamp() (distrib.Timestamp, error) {
-	if s.opts.CanServe != nil {
-		if err := s.opts.CanServe(); err != nil {
-			return 0, err
-		}
+	if err := s.opts.Node.CanServe(); err != nil {
+		return 0, err
 	}
 	return s.clock.Tick(), nil
 }

@@ -86,20 +86,18 @@ func (s *Server) newOpInfo(ctx context.Context, op string, q keyRequest, l *api.
 }
 
 // namespace looks up a namespace that the caller wants to read or write. It returns nil for the
-// empty name. Every operation calls it, so it also checks permissions and Options.CanServe.
+// empty name. Every operation calls it, so it also checks permissions and Node.CanServe.
 func (s *Server) namespace(ctx context.Context, name string, write bool) (*core.Namespace, error) {
 	if err := authorize(ctx, name, write); err != nil {
 		return nil, err
 	}
-	if s.opts.CanServe != nil {
-		if err := s.opts.CanServe(); err != nil {
-			return nil, err
-		}
+	if err := s.opts.Node.CanServe(); err != nil {
+		return nil, err
 	}
 	if name == "" {
 		return nil, nil
 	}
-	ns, err := s.opts.Namespaces().Find(name)
+	ns, err := s.opts.Node.Topology().Namespaces.Find(name)
 	if err != nil {
 		return nil, invalid("%s", err)
 	}

@@ -55,9 +55,9 @@ func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 
 func (s *Server) acksProto(list []quorum.Ack) (out []*api.Ack) {
 	for _, p := range list {
-		ack := &api.Ack{Node: s.opts.Name(p.Node)}
+		ack := &api.Ack{Node: s.opts.Node.NameOf(p.Node)}
 		if p.FallbackFor != 0 {
-			ack.FallbackFor = s.opts.Name(p.FallbackFor)
+			ack.FallbackFor = s.opts.Node.NameOf(p.FallbackFor)
 		}
 		out = append(out, ack)
 	}

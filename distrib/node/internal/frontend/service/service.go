@@ -1,7 +1,7 @@
 // Package service implements the client-facing gRPC service, api.KV, on top of a node's
 // coordinators.
 //
-//	s := service.New(service.Options{Self: "n1", Quorum: q, Linear: lin, Name: name})
+//	s := service.New(service.Options{Self: "n1", Node: node, Quorum: q, Linear: lin})
 //	g := grpc.NewServer(service.ServerOptions()...)
 //	s.Register(g)
 //	defer s.Close() // before stopping g, so that in-flight requests are answered
@@ -50,23 +50,15 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 )
 
-// Options configures a Server. Quorum and Linear are required.
+// Options configures a Server. Node, Quorum and Linear are required.
 type Options struct {
+	Node   Node
 	Quorum *quorum.Coordinator
 	Linear *linear.Coordinator
 	// Self is the name of this node.
 	Self string
-	// Name returns the name of a node. The default has the form "node 7".
-	Name func(id uint64) string
 	// Sync is the durability of eventual writes. Linearizable writes are always fsynced.
 	Sync core.Sync
-	// Namespaces returns the current namespaces. If it is nil, there are none.
-	Namespaces func() core.Namespaces
-	// Secret returns the key that authenticates tickets. It must be the same on all nodes. The
-	// default is an empty key.
-	Secret func() []byte
-	// CanServe, if not nil, returns an error while the node must reject all operations.
-	CanServe func() error
 	// Now measures how long operations take. The default is time.Now.
 	Now func() time.Time
 	// Time provides the time for TTLs and expiry. While it reports an error, the server rejects all
@@ -92,6 +84,16 @@ type Options struct {
 	CheckRevoked func(*certs.Identity) error
 	// Scheduler runs the timeouts of the watches' reads. The default is the system's scheduler.
 	Scheduler sched.Scheduler
+}
+
+// Node is the server to which the service belongs.
+type Node interface {
+	// Topology returns the latest topology, which has the namespaces and the key that authenticates
+	// tickets.
+	Topology() *core.Topology
+	NameOf(id uint64) string
+	// CanServe returns an error while the node must reject all operations.
+	CanServe() error
 }
 
 const (
@@ -161,15 +163,6 @@ func New(opts Options) *Server {
 	}
 	if opts.Time == nil {
 		opts.Time = clockoffset.Trusting(opts.Now)
-	}
-	if opts.Name == nil {
-		opts.Name = core.UnknownNodeName
-	}
-	if opts.Namespaces == nil {
-		opts.Namespaces = func() core.Namespaces { return nil }
-	}
-	if opts.Secret == nil {
-		opts.Secret = func() []byte { return nil }
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)

@@ -59,7 +59,7 @@ func ParseTicket(b []byte) (*quorum.Ticket, error) {
 }
 
 func (s *Server) ticketMAC(body, key, digest []byte) []byte {
-	mac := hmac.New(sha256.New, s.opts.Secret())
+	mac := hmac.New(sha256.New, s.opts.Node.Topology().Secret)
 	header := append(make([]byte, 0, 64), "cambium ticket 1"...) // gossip may use the same secret
 	header = binary.BigEndian.AppendUint32(append(header, byte(len(digest))), uint32(len(key)))
 	for _, part := range [...][]byte{header, key, digest, body} {

@@ -75,7 +75,7 @@ func TestTicketIsBoundToItsWrite(t *testing.T) {
 			require.Equal(t, api.Failure_FAILED, f.Outcome)
 		}
 		foreign := c.options(2)
-		foreign.Secret = func() []byte { return []byte("of another cluster") }
+		foreign.Node.Topology().Secret = []byte("of another cluster")
 		_, err := otherServer(t, foreign).Put(t.Context(), q)
 		require.Equal(t, api.ReasonInvalidArgument, failureOf(t, err).Reason)
 		require.Zero(t, c.stored(t), "neither a reservation nor a refused store may write")

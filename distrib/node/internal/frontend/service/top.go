@@ -25,7 +25,7 @@ func (s *Server) Top(ctx context.Context, q *api.TopRequest) (*api.TopResponse, 
 		if err := authorize(ctx, name, false); err != nil && !caller.CanMonitor() {
 			return nil, Denied(codes.PermissionDenied, err)
 		}
-		if _, err := s.opts.Namespaces().Find(name); err != nil {
+		if _, err := s.opts.Node.Topology().Namespaces.Find(name); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 	}

@@ -101,7 +101,7 @@ func TestPutDoesNotCountExpiryTombstones(t *testing.T) {
 func TestLastWriteWins(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	ns := core.Namespace{Name: "lww", Resolver: "last-write-wins"}
-	c.server.opts.Namespaces = func() core.Namespaces { return core.Namespaces{ns} }
+	c.server.opts.Node.Topology().Namespaces = core.Namespaces{ns}
 	do := c.sender(t)
 	all, live, deleted := level(api.Consistency_ALL), []byte("live"), []byte("deleted")
 	read := func(key []byte) *api.SessionResponse {

@@ -37,25 +37,39 @@ type Handler struct {
 	Clock    *hlc.Clock // timestamps of ballots
 	Disk     Disk       // optional
 
-	// View returns the current view. Its epoch cannot retire until release is called.
-	View func() (v *ring.View, release func())
-	// CanAcceptWrites returns an error if the node must not store new hints.
-	CanAcceptWrites func() error
-	// Busy, if set, reports whether the node is serving clients. See core.Page.Busy.
-	Busy func() bool
-	// AwaitedOwners, if set, names the nodes for which the rebuild is waiting, or returns "".
-	AwaitedOwners func() string
-	// Restoring, if set, reports whether a restore is filling the empty cluster. Pages then consist
-	// of sorted new keys.
-	Restoring func() bool
-	// StartForwarded executes a linearizable operation with the node's own proposer.
-	StartForwarded func(deadline time.Time, key, operation []byte, done func([]byte, error))
-	// SalvageKeys lists the entries that are still readable, even in a damaged range.
-	SalvageKeys func(r *core.KeysRequest) (core.Page, error)
-	// AcceptDelegation handles a request that has a core.RangeHashesRequest.Delegate.
-	AcceptDelegation func(r *core.RangeHashesRequest) error
+	Node      Node
+	Placement Placement
+	Repairer  Repairer // optional if no peer salvages keys or delegates repairs
 
 	replicaReads atomic.Int64
+}
+
+// Node is the server to which the handler belongs.
+type Node interface {
+	// Topology returns the latest topology that the node knows.
+	Topology() *core.Topology
+	// Busy reports whether the node is serving clients. See core.Page.Busy.
+	Busy() bool
+	// StartForwarded executes a linearizable operation with the node's own proposer.
+	StartForwarded(deadline time.Time, key, operation []byte, done func([]byte, error))
+}
+
+// Placement tracks the node's place in the ring, as topology.Rebalancer does.
+type Placement interface {
+	// View returns the current view. Its epoch cannot retire until release is called.
+	View() (v *ring.View, release func())
+	// CanAcceptWrites returns an error if the node must not store new hints.
+	CanAcceptWrites() error
+}
+
+// Repairer answers the requests that concern repairs, as repair.Repairer does.
+type Repairer interface {
+	// AwaitedOwners names the nodes for which the rebuild is waiting, or returns "".
+	AwaitedOwners() string
+	// SalvageKeys lists the entries that are still readable, even in a damaged range.
+	SalvageKeys(r *core.KeysRequest) (core.Page, error)
+	// AcceptDelegation handles a request that has a core.RangeHashesRequest.Delegate.
+	AcceptDelegation(r *core.RangeHashesRequest) error
 }
 
 // Disk tracks the free space for a node's store.
@@ -82,7 +96,7 @@ func (h *Handler) StartMerge(r *core.MergeRequest, done func(siblings int, err e
 		return
 	}
 	if r.HintFor != 0 {
-		if err := h.CanAcceptWrites(); err != nil {
+		if err := h.Placement.CanAcceptWrites(); err != nil {
 			done(0, err)
 			return
 		}
@@ -108,7 +122,7 @@ func (h *Handler) MergePage(ctx context.Context, r *core.MergePageRequest) (chan
 	}); err != nil {
 		return 0, err
 	}
-	if h.Restoring != nil && h.Restoring() {
+	if h.Node.Topology().Restoring() != nil { // the pages of a restore consist of sorted new keys
 		changed, err = h.Data.Copier.Backfill(ctx, r.Entries)
 	} else {
 		changed, err = h.Data.Copier.MergePage(r.Entries)
@@ -156,16 +170,16 @@ func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error
 
 // explainWait names the nodes that the rebuild is waiting for in a refusal, if there are any.
 func (h *Handler) explainWait(refusal error) error {
-	if h.AwaitedOwners == nil || h.AwaitedOwners() == "" {
+	if h.Repairer == nil || h.Repairer.AwaitedOwners() == "" {
 		return refusal
 	}
-	return fmt.Errorf("waiting for %s: %w", h.AwaitedOwners(), refusal)
+	return fmt.Errorf("waiting for %s: %w", h.Repairer.AwaitedOwners(), refusal)
 }
 
 // RangeHashes implements transport.Handler.
 func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if r.Delegate != 0 {
-		return nil, h.AcceptDelegation(r)
+		return nil, h.Repairer.AcceptDelegation(r)
 	}
 	return h.Data.Digests.RangeHashes(r)
 }
@@ -173,7 +187,7 @@ func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]
 // StartStep implements transport.Handler. It never waits for another node, because a rebalance can
 // retire an epoch only after all requests under that epoch have finished.
 func (h *Handler) StartStep(key, request []byte, done func(reply []byte, err error)) {
-	v, release := h.View()
+	v, release := h.Placement.View()
 	reply, durable, err := h.step(v, key, request)
 	if err != nil || durable {
 		release()
@@ -234,7 +248,7 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	}
 	// A value from an earlier epoch may have been deleted and reaped since. The reply then reports
 	// the key as lagging. After a restart, the cached view can be older than the persisted fence.
-	v, release := h.View()
+	v, release := h.Placement.View()
 	defer release()
 	for i := range list {
 		if list[i].Ballot.Epoch < max(h.Recovery.Fence(v.Epoch()), state.RejoinEpoch) {
@@ -255,14 +269,14 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 
 // StartOperate implements transport.Handler.
 func (h *Handler) StartOperate(deadline time.Time, key, operation []byte, done func([]byte, error)) {
-	h.StartForwarded(deadline, key, operation, done)
+	h.Node.StartForwarded(deadline, key, operation, done)
 }
 
 // Keys implements transport.Handler.
 func (h *Handler) Keys(_ context.Context, r *core.KeysRequest) (core.Page, error) {
 	switch r.Source {
 	case core.FromSalvage:
-		return h.SalvageKeys(r)
+		return h.Repairer.SalvageKeys(r)
 	case core.FromComplete:
 		if !h.Recovery.State().CanSupplyCopy(r.Content) {
 			return core.Page{}, fmt.Errorf("node %s is rebuilding from other replicas: %w", h.Name, core.ErrDamaged)
@@ -273,7 +287,7 @@ func (h *Handler) Keys(_ context.Context, r *core.KeysRequest) (core.Page, error
 		}
 	}
 	page, err := h.Data.Keys(r)
-	page.Busy = h.Busy != nil && h.Busy()
+	page.Busy = h.Node.Busy()
 	return page, err
 }
 

@@ -11,17 +11,29 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
+
+// Router knows the nodes to which hints must go, as topology.Rebalancer does.
+type Router interface {
+	// CheckDelivery returns an error if the hint of key cannot be delivered now. The same then
+	// holds for the following keys, up to the token whose high 64 bits are last.
+	CheckDelivery(target uint64, key []byte) (last uint64, err error)
+	// View pins the node's view while a page is read and delivered. A quarantine may discard a
+	// record meanwhile, and its key may then be deleted. The pinned view keeps the record from
+	// arriving after the tombstone has been reaped.
+	View() (v *ring.View, release func())
+}
 
 // Drain passes the hints for node id to send in pages, and returns the number delivered. It deletes
 // the records of a page after send returns nil, unless they have changed meanwhile. send must
 // therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
 // keys to leave for a later drain.
 //
-// Drain skips the keys that fail Options.CheckDelivery or that send refuses as damaged, and returns
+// Drain skips the keys that fail Router.CheckDelivery or that send refuses as damaged, and returns
 // the first such error at the end. It stops at any other error, or when ctx is done. A later call
 // continues with the remaining hints. Only one drain per target runs at a time.
-func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
+func (h *Hints) Drain(ctx context.Context, id uint64, router Router, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
 	t := h.ref(id)
 	defer h.unref(t)
 	if err := h.opts.Scheduler.Wait(ctx, t.idle, sched.Forever); err != nil {
@@ -29,7 +41,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool
 	}
 	defer sched.Notify(t.idle)
 	began := time.Now().UnixMilli() // any hint left at the end arrived after this
-	d := &drainer{Hints: h, id: id, target: t, keep: keep, send: send}
+	d := &drainer{Hints: h, id: id, target: t, router: router, keep: keep, send: send}
 	d.seek(0)
 	for more := true; more; {
 		if err := ctx.Err(); err != nil {
@@ -70,6 +82,7 @@ type drainer struct {
 	*Hints
 	id     uint64
 	target *target
+	router Router
 	keep   func(key []byte) bool
 	send   func([]core.PageEntry) error
 
@@ -87,12 +100,12 @@ func (d *drainer) keeps(key []byte) bool {
 	return d.opts.IsOrphan(key) || (d.keep != nil && d.keep(key))
 }
 
-// check calls Options.CheckDelivery unless the drain keeps key anyway, and records its error.
+// check calls Router.CheckDelivery unless the drain keeps key anyway, and records its error.
 func (d *drainer) check(key []byte) (last uint64, blocked bool) {
 	if d.keeps(key) {
 		return 0, false
 	}
-	last, err := d.opts.CheckDelivery(d.id, key)
+	last, err := d.router.CheckDelivery(d.id, key)
 	d.blocked = cmp.Or(d.blocked, err)
 	return last, err != nil
 }
@@ -110,7 +123,7 @@ func (d *drainer) peek() (last uint64, blocked bool) {
 // deliverPage reads, sends and deletes the next page. The result omits the keys that are kept or
 // blocked.
 func (d *drainer) deliverPage() (core.Page, error) {
-	release := d.opts.PinView()
+	_, release := d.router.View()
 	defer release()
 	page, err := d.target.Keys(&d.cursor)
 	page.Entries = slices.DeleteFunc(page.Entries, func(k core.PageEntry) bool {

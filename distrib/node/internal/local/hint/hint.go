@@ -4,7 +4,7 @@
 //
 //	h, err := hint.Open(hint.Options{Store: store, Node: 1, ActorEpochs: epochs})
 //	siblings, err := h.Merge(&core.MergeRequest{HintFor: 3, ...}) // on behalf of node 3
-//	sent, err := h.Drain(ctx, 3, nil, func(page []core.PageEntry) error { ... })
+//	sent, err := h.Drain(ctx, 3, rebalancer, nil, func(page []core.PageEntry) error { ... })
 //
 // Hints are ordinary records, stored under a separate prefix per target. All writes to one key for
 // one target therefore collapse into one record, and delivering a hint is a merge. Hints survive
@@ -52,14 +52,7 @@ type Options struct {
 	MaxAge time.Duration
 	// Pacer.Throttle is called with the size of each page after it is delivered. Its error stops
 	// the drain. If it is nil, delivery is not rate-limited.
-	Pacer transfer.Pacer
-	// CheckDelivery, if set, returns an error if the hint of key cannot be delivered now. The same
-	// then holds for the following keys, up to the token whose high 64 bits are last.
-	CheckDelivery func(target uint64, key []byte) (last uint64, err error)
-	// PinView, if set, pins the node's view while a page is read and delivered. A quarantine may
-	// discard a record meanwhile, and its key may then be deleted. The pinned view keeps the
-	// record from arriving after the tombstone has been reaped.
-	PinView   func() (release func())
+	Pacer     transfer.Pacer
 	Scheduler sched.Scheduler // optional
 }
 
@@ -103,14 +96,8 @@ func Open(opts Options) (*Hints, error) {
 	if opts.Pacer.Throttle == nil {
 		opts.Pacer.Throttle = func(context.Context, int) error { return nil }
 	}
-	if opts.CheckDelivery == nil {
-		opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 0, nil }
-	}
 	if opts.IsOrphan == nil {
 		opts.IsOrphan = func([]byte) bool { return false }
-	}
-	if opts.PinView == nil {
-		opts.PinView = func() func() { return func() {} }
 	}
 	h := &Hints{opts: opts, targets: map[uint64]*target{}}
 	end := []byte{byte(core.SpaceHint) + 1}

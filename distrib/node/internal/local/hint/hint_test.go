@@ -51,9 +51,33 @@ func put(t *testing.T, h *Hints, target uint64, key, value string) vclock.Dot {
 
 // drain delivers all hints for a target and returns them.
 func drain(t *testing.T, h *Hints, target uint64) map[string]string {
+	return drainVia(t, h, target, router{})
+}
+
+// router is a Router whose functions are optional.
+type router struct {
+	check func(target uint64, key []byte) (last uint64, err error)
+	pin   func() (release func())
+}
+
+func (r router) CheckDelivery(target uint64, key []byte) (last uint64, err error) {
+	if r.check == nil {
+		return 0, nil
+	}
+	return r.check(target, key)
+}
+
+func (r router) View() (*ring.View, func()) {
+	if r.pin == nil {
+		return nil, func() {}
+	}
+	return nil, r.pin()
+}
+
+func drainVia(t *testing.T, h *Hints, target uint64, r Router) map[string]string {
 	t.Helper()
 	got := map[string]string{}
-	sent, err := h.Drain(t.Context(), target, nil, func(page []core.PageEntry) error {
+	sent, err := h.Drain(t.Context(), target, r, nil, func(page []core.PageEntry) error {
 		for _, k := range page {
 			for _, s := range k.Record {
 				got[string(k.Key)] += string(s.Value.Data)
@@ -120,7 +144,7 @@ func TestDrainResumes(t *testing.T) {
 		put(t, h, 3, fmt.Sprintf("k%d", i), "v")
 	}
 	changed, stop := "", errors.New("stop")
-	n, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
+	n, err := h.Drain(t.Context(), 3, router{}, nil, func(page []core.PageEntry) error {
 		if changed != "" {
 			return stop
 		}
@@ -137,7 +161,7 @@ func TestDrainResumes(t *testing.T) {
 	put(t, h, 3, "k", "v")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err = h.Drain(ctx, 3, nil, func([]core.PageEntry) error { return nil })
+	_, err = h.Drain(ctx, 3, router{}, nil, func([]core.PageEntry) error { return nil })
 	require.ErrorIs(t, err, context.Canceled)
 	require.Len(t, h.Backlogs(), 1)
 }
@@ -175,9 +199,9 @@ func TestAge(t *testing.T) {
 		h = open(t, s, 0)
 		require.True(t, began.Equal(h.Backlogs()[0].Oldest), "after a restart")
 
-		_, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return errors.New("gone") })
+		_, err := h.Drain(t.Context(), 3, router{}, nil, func([]core.PageEntry) error { return errors.New("gone") })
 		require.ErrorContains(t, err, "deliver hints to node 3: gone")
-		sent, err := h.Drain(t.Context(), 3, func(key []byte) bool { return string(key) == "b" }, func([]core.PageEntry) error { return nil })
+		sent, err := h.Drain(t.Context(), 3, router{}, func(key []byte) bool { return string(key) == "b" }, func([]core.PageEntry) error { return nil })
 		require.NoError(t, err)
 		require.Equal(t, 1, sent)
 		require.False(t, h.Backlogs()[0].Oldest.After(began.Add(time.Hour)), "the hint for b is still undelivered")
@@ -205,7 +229,7 @@ func TestDrainIsThrottled(t *testing.T) {
 		require.Equal(t, 5*drainKeys, bytes)
 		return errors.New("no more")
 	}
-	sent, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return nil })
+	sent, err := h.Drain(t.Context(), 3, router{}, nil, func([]core.PageEntry) error { return nil })
 	require.ErrorContains(t, err, "no more")
 	require.Equal(t, drainKeys, sent)
 	h.opts.Pacer.Throttle = func(context.Context, int) error { return nil }
@@ -217,12 +241,12 @@ func TestDrainPinsViewBeforeRead(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	put(t, h, 3, "a", "before the pin")
 	pinned := false
-	h.opts.PinView = func() (release func()) {
+	pin := func() (release func()) {
 		put(t, h, 3, "a", "at the pin")
 		pinned = true
 		return func() { pinned = false }
 	}
-	sent, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
+	sent, err := h.Drain(t.Context(), 3, router{pin: pin}, nil, func(page []core.PageEntry) error {
 		assert.True(t, pinned)
 		assert.Len(t, page[0].Record, 2, "the record was read before the pin")
 		return nil
@@ -236,20 +260,18 @@ func TestDrainSkipsDiscardedHint(t *testing.T) {
 	store := storetest.NewMem()
 	h := open(t, store, 0)
 	put(t, h, 3, "a", "1")
-	h.opts.PinView = func() (release func()) {
+	discard := func() (release func()) {
 		require.NoError(t, store.DeleteRange([]byte{byte(core.SpaceHint)}, []byte{byte(core.SpaceHint) + 1}, core.SyncLater))
 		return func() {}
 	}
-	require.Empty(t, drain(t, h, 3))
+	require.Empty(t, drainVia(t, h, 3, router{pin: discard}))
 
-	discard := h.opts.PinView
-	h.opts.PinView = func() (release func()) {
+	replace := func() (release func()) {
 		defer put(t, h, 3, "a", "new")
 		return discard()
 	}
 	put(t, h, 3, "a", "discarded")
-	require.Equal(t, map[string]string{"a": "new"}, drain(t, h, 3))
-	h.opts.PinView = func() func() { return func() {} }
+	require.Equal(t, map[string]string{"a": "new"}, drainVia(t, h, 3, router{pin: replace}))
 	require.Empty(t, drain(t, h, 3), "the drain must delete the version that it has sent")
 }
 
@@ -270,7 +292,7 @@ func TestPruneTargets(t *testing.T) {
 		return list
 	}
 	require.Equal(t, []uint64{3, 5}, targets(), "node 3 has hints, and node 5 is still a member")
-	_, err = h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error {
+	_, err = h.Drain(t.Context(), 3, router{}, nil, func([]core.PageEntry) error {
 		h.PruneTargets(gone)
 		require.Equal(t, []uint64{3, 5}, targets(), "node 3 is being drained")
 		return nil
@@ -313,7 +335,7 @@ func TestDrainSkipsBlockedKeys(t *testing.T) {
 		}
 	}
 	down, checks := errors.New("an owner is down"), 0
-	h.opts.CheckDelivery = func(_ uint64, key []byte) (uint64, error) {
+	check := func(_ uint64, key []byte) (uint64, error) {
 		checks++
 		if isBlocked(key) {
 			return ring.TokenOf(key).Hi | (quarter - 1), down
@@ -322,24 +344,24 @@ func TestDrainSkipsBlockedKeys(t *testing.T) {
 	}
 	for _, want := range []int{keys - len(blocked), 0} {
 		checks = 0
-		sent, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return nil })
+		sent, err := h.Drain(t.Context(), 3, router{check: check}, nil, func([]core.PageEntry) error { return nil })
 		require.ErrorIs(t, err, down)
 		require.Equal(t, want, sent)
 	}
 	require.Equal(t, 2, checks, "a retry must not read the blocked ranges")
 
 	down = nil
-	require.Equal(t, blocked, drain(t, h, 3))
+	require.Equal(t, blocked, drainVia(t, h, 3, router{check: check}))
 }
 
 // The hints of a dropped namespace are never delivered, so nothing may wait for them.
 func TestOrphansDoNotFailDrain(t *testing.T) {
 	h, dropped := open(t, storetest.NewMem(), 0), false
 	h.opts.IsOrphan = func([]byte) bool { return dropped }
-	h.opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 1<<64 - 1, errors.New("an owner is down") }
+	check := func(uint64, []byte) (uint64, error) { return 1<<64 - 1, errors.New("an owner is down") }
 	put(t, h, 3, "k", "v")
 	dropped = true
-	require.Empty(t, drain(t, h, 3))
+	require.Empty(t, drainVia(t, h, 3, router{check: check}))
 	require.NoError(t, h.Scan(3, func([]byte) error { return errors.New("a hint is left") }))
 }
 
@@ -348,7 +370,7 @@ func TestDamagedKeyDelaysOnlyItsHint(t *testing.T) {
 	for i := range 2 * drainKeys {
 		put(t, h, 3, fmt.Sprint(i), "v")
 	}
-	sent, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
+	sent, err := h.Drain(t.Context(), 3, router{}, nil, func(page []core.PageEntry) error {
 		if slices.ContainsFunc(page, func(k core.PageEntry) bool { return string(k.Key) == "7" }) {
 			return core.ErrDamaged
 		}

@@ -108,7 +108,7 @@ func TestAsyncRequestsCompleteOnce(t *testing.T) {
 // The handler cannot finish until StartStep has returned, so a synchronous call would deadlock.
 func TestLocalAcceptDoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := NewClient(ClientOptions{Self: func() Identity { return Identity{Node: 1} }, Local: &echo{}})
+		c := NewClient(ClientOptions{Node: newFakeNode(1, ""), Local: &echo{}})
 		defer c.Close()
 		result := make(chan error)
 		accept := register.AppendRequest(nil, &register.Request{Kind: register.Accept})

@@ -30,12 +30,11 @@ func BenchmarkPut(b *testing.B) {
 		b.Fatal(err)
 	}
 	g, addr := grpc.NewServer(grpc.ForceServerCodecV2(ServerCodec(encoding.GetCodecV2("proto")))), listener.Addr().String()
-	server := NewServer(ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: &echo{}})
+	server := NewServer(serverOptions(&echo{}))
 	server.Register(g)
 	api.RegisterKVServer(g, unary{})
 	go g.Serve(listener)
-	client := NewClient(ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{},
-		Addr: func(uint64) (string, bool) { return addr, true }})
+	client := NewClient(ClientOptions{Node: newFakeNode(1, addr), Local: &echo{}})
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		b.Fatal(err)

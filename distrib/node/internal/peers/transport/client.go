@@ -5,27 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
-// ClientOptions configures a Client. Self, Local and Addr are required.
+// ClientOptions configures a Client. Node and Local are required.
 type ClientOptions struct {
-	Self        func() Identity
-	Local       Handler                          // handles the requests that this node sends to itself
-	Addr        func(node uint64) (string, bool) // returns a node's host:port
-	Name        func(node uint64) string         // for errors and faults; defaults to the ID in decimal
-	Epoch       func() uint64                    // see ServerOptions, also for OnPeerEpoch
-	OnPeerEpoch func(uint64)
-	Versions    func() version.Window // see ServerOptions
-	Faults      *Faults
+	Node   Node
+	Local  Handler // handles the requests that this node sends to itself
+	Faults *Faults
 	// MaxQueuedBytes limits the size of the requests that are queued for one node. Large requests
 	// get three quarters of it. The default is 64 MiB.
 	MaxQueuedBytes int
@@ -65,15 +58,6 @@ type route struct {
 
 // NewClient returns a Client. It connects to each node on first use.
 func NewClient(opts ClientOptions) *Client {
-	if opts.Name == nil {
-		opts.Name = func(node uint64) string { return strconv.FormatUint(node, 10) }
-	}
-	if opts.Versions == nil {
-		opts.Versions = version.Supported
-	}
-	if opts.Epoch == nil {
-		opts.Epoch = func() uint64 { return 0 }
-	}
 	if opts.Credentials == nil {
 		opts.Credentials = insecure.NewCredentials()
 	}
@@ -126,7 +110,7 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 	select {
 	case <-opening:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("node %s: not connected: %w: %w", c.opts.Name(to), ctx.Err(), core.ErrUnreachable)
+		return nil, fmt.Errorf("node %s: not connected: %w: %w", c.opts.Node.NameOf(to), ctx.Err(), core.ErrUnreachable)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,7 +121,7 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 		return nil, r.lastErr
 	}
 	// The attempt succeeded, but its link broke and another caller has started the next attempt.
-	return nil, fmt.Errorf("node %s: connection lost before the request was sent: %w", c.opts.Name(to), core.ErrUnreachable)
+	return nil, fmt.Errorf("node %s: connection lost before the request was sent: %w", c.opts.Node.NameOf(to), core.ErrUnreachable)
 }
 
 // startConnect starts a connection attempt, unless one is in progress. The caller must hold c.mu.
@@ -151,14 +135,14 @@ func (c *Client) startConnect(at endpoint, r *route) error {
 	case time.Now().Before(r.retryAt):
 		return r.lastErr
 	}
-	addr, ok := c.opts.Addr(to)
+	addr, ok := c.opts.Node.AddrOf(to)
 	if !ok {
-		return fmt.Errorf("%s has no address because it is not in the topology: %w", c.opts.Name(to), core.ErrUnreachable)
+		return fmt.Errorf("%s has no address because it is not in the topology: %w", c.opts.Node.NameOf(to), core.ErrUnreachable)
 	}
 	opening := make(chan struct{})
 	r.link, r.connecting = nil, opening
 	c.running.Go(func() {
-		l, err := c.connect(at, c.opts.Name(to), addr)
+		l, err := c.connect(at, c.opts.Node.NameOf(to), addr)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		r.link, r.lastErr, r.connecting = l, err, nil
@@ -175,9 +159,9 @@ func (c *Client) startConnect(at endpoint, r *route) error {
 // call sends a request to a remote node and returns the body of the reply.
 func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf("node %s: request not sent: %w: %w", c.opts.Name(to), err, core.ErrRefused)
+		return nil, fmt.Errorf("node %s: request not sent: %w: %w", c.opts.Node.NameOf(to), err, core.ErrRefused)
 	}
-	if name := c.opts.Name(to); c.opts.Faults.DropsTo(name) {
+	if name := c.opts.Node.NameOf(to); c.opts.Faults.DropsTo(name) {
 		var stalled <-chan time.Time
 		if core.IsTransfer(ctx) {
 			stalled = time.After(core.StallTimeout)
@@ -199,7 +183,7 @@ func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte
 	return l.call(ctx, k, o)
 }
 
-func (c *Client) isLocal(to uint64) bool { return to == c.opts.Self().Node }
+func (c *Client) isLocal(to uint64) bool { return to == c.opts.Node.Identity().Node }
 
 // Reserve implements core.Transport.
 func (c *Client) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {

@@ -28,8 +28,8 @@ func decodeClockReply(body []byte) (core.ClockReply, error) {
 	return r, d.end("clock reply")
 }
 
-// StartClock asks another node for the result of its ServerOptions.Clock. The rules for done are
-// those of core.AsyncTransport.
+// StartClock asks another node for the result of its Node.AnswerClock. The rules for done are those
+// of core.AsyncTransport.
 func (c *Client) StartClock(deadline time.Time, to uint64, done func(core.ClockReply, error)) {
 	c.start(deadline, to, kindClock, emptyBody{}, func(body []byte, err error) {
 		if errors.Is(err, core.ErrUnreachable) {

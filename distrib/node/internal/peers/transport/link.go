@@ -73,8 +73,8 @@ func (c *Client) connect(to endpoint, name, addr string) (*link, error) {
 	if err != nil {
 		return nil, refused(err)
 	}
-	offer, protocol := c.opts.Versions(), uint32(0)
-	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to.node, offer)))
+	offer, protocol := c.opts.Node.Versions(), uint32(0)
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Node.Identity().metadata(to.node, offer)))
 	timer := time.AfterFunc(connectTimeout, cancel)
 	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(codec{}))
 	if err == nil {
@@ -109,7 +109,7 @@ func (l *link) run() {
 	l.sender = newSender(func(b *outBatch) error {
 		l.onProgress(&sending, b.id, b.size())
 		return l.stream.SendMsg(b)
-	}, c.opts.Epoch)
+	}, c.opts.Node.OldestEpoch)
 	c.running.Go(func() { l.close(l.sender.run()) })
 	c.running.Go(func() { l.close(l.receive()) })
 	c.running.Go(l.keepalive)
@@ -164,7 +164,7 @@ func (l *link) alive() bool {
 func (l *link) receive() error {
 	var chunks reassembler
 	var receiving, acknowledged transit
-	epochs := epochWatch{notify: l.client.opts.OnPeerEpoch}
+	epochs := epochWatch{notify: l.client.opts.Node.OnPeerEpoch}
 	for {
 		var in inBatch
 		if err := l.stream.RecvMsg(&in); err != nil {

@@ -54,8 +54,8 @@ func (s slowStream) RecvMsg(m any) error {
 // slowClient returns a client with slow links to node 2. It must run in a synctest bubble.
 func slowClient(t *testing.T, e *echo) *Client {
 	self := Identity{"c", 1, "n1", 1}
-	server := NewServer(ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: e})
-	c := NewClient(ClientOptions{Self: func() Identity { return self }})
+	server := NewServer(serverOptions(e))
+	c := NewClient(ClientOptions{Node: newFakeNode(self.Node, "")})
 	t.Cleanup(server.Close)
 	t.Cleanup(c.Close)
 	for _, to := range []endpoint{{2, false}, {2, true}} {

@@ -14,7 +14,7 @@ func TestLinkReplacedWhileWaiting(t *testing.T) {
 	finished := make(chan struct{})
 	close(finished)
 	c := &Client{routes: map[endpoint]*route{{node: 2}: {connecting: finished}}}
-	c.opts.Name = func(uint64) string { return "n2" }
+	c.opts.Node = newFakeNode(1, "")
 	_, err := c.link(t.Context(), 2)
 	require.ErrorIs(t, err, core.ErrRefused)
 }

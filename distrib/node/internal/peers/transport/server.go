@@ -21,27 +21,45 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
 
-// ServerOptions configures a Server. Self and Handler are required.
-type ServerOptions struct {
-	Self        func() Identity
-	Versions    func() version.Window // acceptable protocol versions; default version.Supported
-	Handler     Handler
-	Epoch       func() uint64 // returns this node's oldest epoch in use, which every message carries
-	OnPeerEpoch func(uint64)  // called when the epoch in a peer's messages changes
+// Node is the local node, as both ends of the transport see it.
+type Node interface {
+	Identity() Identity
+	// Versions returns the acceptable protocol versions.
+	Versions() version.Window
+	// AddrOf returns a node's host:port.
+	AddrOf(node uint64) (addr string, ok bool)
+	// NameOf returns a node's name, for errors and faults.
+	NameOf(node uint64) string
+	// OldestEpoch returns this node's oldest epoch in use, which every message carries.
+	OldestEpoch() uint64
+	// OnPeerEpoch is called when the epoch in a peer's messages changes.
+	OnPeerEpoch(epoch uint64)
 	// Admit decides whether to execute a request that node from sent with the given epoch. The
 	// server calls release when the request has finished. An error must match core.ErrRefused, and
-	// is returned to the caller. The default admits all requests.
-	Admit func(from, epoch uint64) (release func(), err error)
-	// OnRangeHashes, if set, is called before a RangeHashes request executes. OnWrite, if set, is
-	// called after a merge or a step has been applied, and OnLearn after decisions have. All
-	// receive the send time on the peer's clock. They must not block or retain the bytes.
-	OnRangeHashes func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
-	OnWrite       func(from uint64, sent core.NodeTime, key []byte)
-	OnLearn       func(from uint64, sent core.NodeTime, decisions []byte)
-	// Clock, if set, answers probes of this node's clock. It must not block.
-	Clock  func() core.ClockReply
-	Faults *Faults
-	Limits Limits
+	// is returned to the caller.
+	Admit(from, epoch uint64) (release func(), err error)
+	// AnswerClock answers a probe of this node's clock. It must not block.
+	AnswerClock() core.ClockReply
+}
+
+// Observer follows the repairs and the writes of peers. Its methods receive the send time on the
+// peer's clock. They must not block or retain the bytes.
+type Observer interface {
+	// OnRangeHashes is called before a RangeHashes request executes.
+	OnRangeHashes(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
+	// OnWrite is called after a merge or a step has been applied.
+	OnWrite(from uint64, sent core.NodeTime, key []byte)
+	// OnLearn is called after decisions have been applied.
+	OnLearn(from uint64, sent core.NodeTime, decisions []byte)
+}
+
+// ServerOptions configures a Server. Node, Handler and Observer are required.
+type ServerOptions struct {
+	Node     Node
+	Handler  Handler
+	Observer Observer
+	Faults   *Faults
+	Limits   Limits
 }
 
 // Server serves requests from other nodes.
@@ -62,21 +80,6 @@ type Server struct {
 
 // NewServer returns a Server. It may be closed before or after the gRPC server is stopped.
 func NewServer(opts ServerOptions) *Server {
-	if opts.Versions == nil {
-		opts.Versions = version.Supported
-	}
-	if opts.Epoch == nil {
-		opts.Epoch = func() uint64 { return 0 }
-	}
-	if opts.OnRangeHashes == nil {
-		opts.OnRangeHashes = func(uint64, core.NodeTime, *core.RangeHashesRequest) {}
-	}
-	if opts.OnWrite == nil {
-		opts.OnWrite = func(uint64, core.NodeTime, []byte) {}
-	}
-	if opts.OnLearn == nil {
-		opts.OnLearn = func(uint64, core.NodeTime, []byte) {}
-	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, started: time.Now(), links: map[*serverLink]struct{}{}}
 	s.pool = newPool(opts.Limits, s.serve, s.queuedReplies)
@@ -138,11 +141,11 @@ type serverLink struct {
 // Exchange implements peer.PeerServer.
 func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	md, _ := metadata.FromIncomingContext(stream.Context())
-	protocol, err := negotiate(s.opts.Versions(), md)
+	protocol, err := negotiate(s.opts.Node.Versions(), md)
 	if err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
-	self := s.opts.Self()
+	self := s.opts.Node.Identity()
 	from, err := self.checkPeer(md)
 	if err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
@@ -150,8 +153,8 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	if id := certs.PeerOf(stream.Context()); id != nil && (id.Kind != certs.Node || id.Name != from.Name) {
 		return status.Errorf(codes.PermissionDenied, "caller claims to be node %q but presented the certificate of %s %q", from.Name, id.Kind, id.Name)
 	}
-	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{notify: s.opts.OnPeerEpoch}}
-	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, s.opts.Epoch)
+	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{notify: s.opts.Node.OnPeerEpoch}}
+	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, s.opts.Node.OldestEpoch)
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
@@ -197,8 +200,8 @@ func (s *Server) receive(l *serverLink) error {
 			switch {
 			case f.kind == kindPing:
 				l.reply(kindPong, &f, emptyBody{}, 0)
-			case f.kind == kindClock && !drop && s.opts.Clock != nil: // a wait for a worker would cost precision
-				s.respond(l, &f, clockReply(s.opts.Clock()), nil)
+			case f.kind == kindClock && !drop: // a wait for a worker would cost precision
+				s.respond(l, &f, clockReply(s.opts.Node.AnswerClock()), nil)
 			case f.kind.isRequest() && !drop:
 				if f.arg != 0 {
 					f.deadline = now.Add(time.Duration(min(f.arg, maxDeadline)) * time.Microsecond)
@@ -282,7 +285,7 @@ func newActiveRequest() *activeRequest {
 	}
 	r := new(activeRequest)
 	r.mergeDone = func(siblings int, err error) {
-		r.server.opts.OnWrite(r.link.from.Node, r.link.sentAt(&r.frame), r.key)
+		r.server.opts.Observer.OnWrite(r.link.from.Node, r.link.sentAt(&r.frame), r.key)
 		r.done(mergeReply(siblings), err)
 	}
 	r.registerDone = func(answer []byte, err error) { r.done(registerReply(answer), err) }
@@ -305,10 +308,8 @@ func (s *Server) admit(t *task) (release func(), err error) {
 		return nil, fmt.Errorf("the stream closed before the request started: %w: %w", t.link.ctx.Err(), core.ErrRefused)
 	case t.arg != 0 && time.Until(t.deadline) <= 0:
 		return nil, fmt.Errorf("the request expired after waiting %s to start: %w: %w", time.Since(t.arrived), context.DeadlineExceeded, core.ErrRefused)
-	case s.opts.Admit == nil:
-		return func() {}, nil
 	}
-	return s.opts.Admit(t.link.from.Node, t.epoch)
+	return s.opts.Node.Admit(t.link.from.Node, t.epoch)
 }
 
 // respond sends the reply or the error for a request, unless an injected fault drops it.
@@ -340,7 +341,7 @@ func (s *Server) start(t *task, active *activeRequest) error {
 			return err
 		}
 		s.opts.Handler.StartStep(r.key, r.body, active.registerDone)
-		s.opts.OnWrite(t.link.from.Node, t.link.sentAt(&f), r.key)
+		s.opts.Observer.OnWrite(t.link.from.Node, t.link.sentAt(&f), r.key)
 	case kindOperate:
 		r, err := decodeRegisterRequest(f.owned().body)
 		switch {
@@ -379,7 +380,7 @@ func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 		if err != nil {
 			return nil, badRequest(err)
 		}
-		s.opts.OnRangeHashes(l.from.Node, l.sentAt(f), r)
+		s.opts.Observer.OnRangeHashes(l.from.Node, l.sentAt(f), r)
 		hashes, err := s.opts.Handler.RangeHashes(ctx, r)
 		return rangeHashesReply(hashes), err
 	case kindKeys:
@@ -396,7 +397,7 @@ func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 		}
 		changed, err := s.opts.Handler.MergePage(ctx, r)
 		for _, k := range r.Entries {
-			s.opts.OnWrite(l.from.Node, l.sentAt(f), k.Key)
+			s.opts.Observer.OnWrite(l.from.Node, l.sentAt(f), k.Key)
 		}
 		return mergeReply(changed), err
 	case kindLearn:
@@ -405,7 +406,7 @@ func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 			return nil, badRequest(err)
 		}
 		answer, err := s.opts.Handler.Learn(ctx, r.body)
-		s.opts.OnLearn(l.from.Node, l.sentAt(f), r.body)
+		s.opts.Observer.OnLearn(l.from.Node, l.sentAt(f), r.body)
 		return registerReply(answer), err
 	}
 	return nil, badRequest(errors.New("unknown request kind"))
@@ -421,7 +422,7 @@ type epochWatch struct {
 }
 
 func (w *epochWatch) observe(epoch uint64) {
-	if epoch != w.last && w.notify != nil {
+	if epoch != w.last {
 		w.last = epoch
 		w.notify(epoch)
 	}

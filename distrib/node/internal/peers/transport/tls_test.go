@@ -24,7 +24,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 		return s
 	}
 	hosts := []string{"127.0.0.1"}
-	server := NewServer(ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: &echo{}})
+	server := NewServer(serverOptions(&echo{}))
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer(grpc.ForceServerCodecV2(codec{}), grpc.Creds(load(certs.CreateNode(o, "n2", hosts)).Server()))
@@ -45,8 +45,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 		{load(certs.CreateNode(o, "n3", hosts)), `caller claims to be node "n1" but presented the certificate of node "n3"`},
 		{load(certs.CreateClient(o, "n1", certs.Access{Role: certs.Admin})), `but presented the certificate of client "n1"`},
 	} {
-		client := NewClient(ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Credentials: c.as.Client(),
-			Addr: func(n uint64) (string, bool) { return listener.Addr().String(), n == 2 }, Name: func(uint64) string { return "n2" }})
+		client := NewClient(ClientOptions{Node: newFakeNode(1, listener.Addr().String()), Local: &echo{}, Credentials: c.as.Client()})
 		_, err := client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("k")})
 		client.Close()
 		if c.want == "" {

@@ -1,8 +1,8 @@
 // Package transport carries the requests of core.Transport between nodes, over gRPC.
 //
-//	server := transport.NewServer(transport.ServerOptions{Self: self, Handler: handler})
+//	server := transport.NewServer(transport.ServerOptions{Node: node, Handler: h, Observer: o})
 //	server.Register(grpcServer)
-//	client := transport.NewClient(transport.ClientOptions{Self: self, Local: handler, Addr: addr})
+//	client := transport.NewClient(transport.ClientOptions{Node: node, Local: h})
 //	reply, err := client.Read(ctx, 2, &core.ReadRequest{Key: key})
 //
 // A client keeps a bidirectional stream to each node that it calls. Each side of a stream has a

@@ -118,13 +118,14 @@ type pair struct {
 func newPair(t *testing.T, e *echo, change func(*ClientOptions, *ServerOptions)) *pair {
 	t.Cleanup(func() { goleak.VerifyNone(t) })
 	p := &pair{t: t, addr: "127.0.0.1:0"}
-	p.opts = ServerOptions{Self: func() Identity { return Identity{"c", 2, "n2", 1} }, Handler: e, Faults: &p.faults[1]}
-	co := ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Faults: &p.faults[0],
-		Addr: func(n uint64) (string, bool) { return p.addr, n == 2 }, Name: func(n uint64) string { return fmt.Sprintf("n%d", n) }}
+	p.opts = serverOptions(e)
+	p.opts.Faults = &p.faults[1]
+	co := ClientOptions{Node: newFakeNode(1, ""), Local: &echo{}, Faults: &p.faults[0]}
 	if change != nil {
 		change(&co, &p.opts)
 	}
 	p.start()
+	fake(co.Node).addr = p.addr
 	p.client = NewClient(co)
 	t.Cleanup(func() {
 		p.client.Close()
@@ -258,9 +259,9 @@ func TestHandshakeRefuses(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
-				c.Self = func() Identity { return self }
+				fake(c.Node).self = self
 				if self.ClusterID == "c" && self.Node == 1 {
-					s.Self = func() Identity { return Identity{"c", 5, "n2", 1} }
+					fake(s.Node).self.Node = 5
 				}
 			})
 			_, err := p.reserve(t.Context(), "k")
@@ -280,8 +281,8 @@ func TestNegotiation(t *testing.T) {
 	} {
 		t.Run(c.client+" to "+c.server, func(t *testing.T) {
 			p := newPair(t, &echo{}, func(client *ClientOptions, server *ServerOptions) {
-				client.Versions = func() version.Window { return version.Parse(c.client) }
-				server.Versions = func() version.Window { return version.Parse(c.server) }
+				fake(client.Node).versions = version.Parse(c.client)
+				fake(server.Node).versions = version.Parse(c.server)
 			})
 			_, err := p.reserve(t.Context(), "k")
 			if c.want == 0 {
@@ -364,8 +365,10 @@ func TestFullQueueRefuses(t *testing.T) {
 func TestEpochsPropagate(t *testing.T) {
 	seen := make(chan uint64, 2)
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
-		c.Epoch, s.Epoch = func() uint64 { return 3 }, func() uint64 { return 4 }
-		c.OnPeerEpoch, s.OnPeerEpoch = func(e uint64) { seen <- e }, func(e uint64) { seen <- e }
+		for epoch, n := range map[uint64]Node{3: c.Node, 4: s.Node} {
+			fake(n).epoch.Store(epoch)
+			fake(n).onPeerEpoch = func(e uint64) { seen <- e }
+		}
 	})
 	_, err := p.reserve(t.Context(), "k")
 	require.NoError(t, err)
@@ -413,7 +416,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{Entries: pageEntries(), End: []byte("k"), Withheld: 9}))
 	f.Add(appendFrame(nil, kindMergePage, 1, 0, &mergePageRequest{Entries: pageEntries()}))
 	f.Add(append(appendChunkHeader(nil, 5, 5), 0, 0, 0, 1, 9))
-	s := NewServer(ServerOptions{Handler: &echo{}})
+	s := NewServer(serverOptions(&echo{}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var in inBatch
 		_ = in.decode(b)
@@ -451,11 +454,9 @@ func FuzzBatch(f *testing.F) {
 // afterwards.
 func TestAdmit(t *testing.T) {
 	var inFlight, most atomic.Int64
-	var epoch atomic.Uint64
-	epoch.Store(5)
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
-		c.Epoch = epoch.Load
-		s.Admit = func(from, epoch uint64) (func(), error) {
+		fake(c.Node).epoch.Store(5)
+		fake(s.Node).admit = func(from, epoch uint64) (func(), error) {
 			if from != 1 || epoch > 5 {
 				return nil, fmt.Errorf("node %d in epoch %d: %w", from, epoch, core.ErrRefused)
 			}
@@ -467,7 +468,7 @@ func TestAdmit(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, int64(1), most.Load())
 	require.Eventually(t, func() bool { return inFlight.Load() == 0 }, 10*time.Second, time.Millisecond)
-	epoch.Store(6)
+	fake(p.client.opts.Node).epoch.Store(6)
 	_, err = p.reserve(t.Context(), "k")
 	require.ErrorContains(t, err, "node 1 in epoch 6")
 	require.ErrorIs(t, err, core.ErrRefused)
@@ -485,11 +486,8 @@ func TestSendTimeCallbacks(t *testing.T) {
 		heard = append(heard, event)
 	}
 	p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {
-		c.Self = func() Identity { return Identity{"c", 1, "n1", 7} }
-		s.OnRangeHashes = func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest) {
-			hear(from, sent, fmt.Sprint(r.Last))
-		}
-		s.OnWrite = func(from uint64, sent core.NodeTime, key []byte) { hear(from, sent, string(key)) }
+		fake(c.Node).self.Incarnation = 7
+		fake(s.Node).hear = hear
 	})
 	_, err := p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("first")})
 	require.NoError(t, err)
@@ -556,7 +554,7 @@ func TestOperationsTakeNoWorker(t *testing.T) {
 	var admitted atomic.Int64
 	p := newPair(t, nil, func(_ *ClientOptions, s *ServerOptions) {
 		s.Handler, s.Limits = &stepper{ends: make(chan func([]byte, error), operations)}, Limits{Workers: 1}
-		s.Admit = func(uint64, uint64) (func(), error) {
+		fake(s.Node).admit = func(uint64, uint64) (func(), error) {
 			admitted.Add(1)
 			return func() { admitted.Add(-1) }, nil
 		}

@@ -134,14 +134,14 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	h.Disk = &n.disk
 	h.Clock = hlc.New(n.time.Wall)
 	view := ring.Steady(s.ring)
-	h.View = func() (*ring.View, func()) { return view, func() {} }
-	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.View})
+	h.Placement = handlertest.View(func() (*ring.View, func()) { return view, func() {} })
+	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.Placement.View})
 	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time})
-	h.StartForwarded = proposer.StartForwarded
+	h.Node = handlertest.Proposer(proposer.StartForwarded)
 	kv := service.New(service.Options{
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
-		Namespaces: func() core.Namespaces { return simulatedNamespaces }, Time: n.time,
+		Node: servingNode{&core.Topology{Namespaces: simulatedNamespaces}}, Time: n.time,
 	})
 	n.handler = h
 	n.service = kv
@@ -383,3 +383,10 @@ func (n *simulatedNode) MergePage(ctx context.Context, to uint64, r *core.MergeP
 	}
 	return h.MergePage(ctx, r)
 }
+
+// servingNode is a service.Node with a constant topology.
+type servingNode struct{ topology *core.Topology }
+
+func (n servingNode) Topology() *core.Topology { return n.topology }
+func (servingNode) NameOf(id uint64) string    { return core.UnknownNodeName(id) }
+func (servingNode) CanServe() error            { return nil }

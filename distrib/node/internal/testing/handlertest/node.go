@@ -17,6 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/handler"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
@@ -33,7 +34,7 @@ type Node struct {
 
 // Start begins a new incarnation on opts.Store, and fills in opts.Prefix and opts.ActorEpochs. The
 // node needs no rebuild and accepts hints. To serve linearizable operations, the caller must set
-// View and StartForwarded. To serve salvage requests, it must set SalvageKeys.
+// Handler.Node and Handler.Placement.
 func Start(t testing.TB, opts replica.Options) *Node {
 	t.Helper()
 	epochs, err := replica.NextIncarnation(opts.Store, 0)
@@ -47,7 +48,7 @@ func Start(t testing.TB, opts replica.Options) *Node {
 	n := &Node{Incarnation: epochs.Incarnation(), t: t}
 	n.Handler = handler.Handler{
 		Name: fmt.Sprintf("n%d", opts.Node), Data: replica.New(opts), Hints: hints, Recovery: tracker, Clock: hlc.New(time.Now),
-		CanAcceptWrites: func() error { return nil },
+		Node: Proposer(nil), Placement: View(nil),
 	}
 	require.NoError(t, n.Data.Versions.Load(opts.Store))
 	if err := n.Data.IndexVersions(nil, func(float64, int) error { return nil }); !errors.Is(err, core.ErrDamaged) {
@@ -69,3 +70,26 @@ func (n *Node) Merge(r *core.MergeRequest) (siblings int, err error) {
 	err = <-result
 	return siblings, err
 }
+
+// View is a handler.Placement that always accepts hints.
+type View func() (v *ring.View, release func())
+
+// View calls f.
+func (f View) View() (v *ring.View, release func()) { return f() }
+
+// CanAcceptWrites returns nil.
+func (View) CanAcceptWrites() error { return nil }
+
+// Proposer is a handler.Node that only executes forwarded operations.
+type Proposer func(deadline time.Time, key, operation []byte, done func([]byte, error))
+
+// StartForwarded calls f.
+func (f Proposer) StartForwarded(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	f(deadline, key, operation, done)
+}
+
+// Topology returns an empty topology.
+func (Proposer) Topology() *core.Topology { return &core.Topology{} }
+
+// Busy returns false.
+func (Proposer) Busy() bool { return false }

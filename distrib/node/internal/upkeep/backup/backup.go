@@ -31,17 +31,13 @@ import (
 type Service struct {
 	api.UnimplementedBackupServer
 
+	Cluster    core.Cluster
 	Hints      *hint.Hints
 	Quorum     *quorum.Coordinator
 	Rebalancer *topology.Rebalancer
 	Time       *clockoffset.Monitor
 	Scheduler  sched.Scheduler
 
-	// Topology returns the latest topology that the node knows.
-	Topology func() *core.Topology
-	// UpdateTopology replaces the stored topology with the result of next, unless that is nil. It
-	// may call next several times.
-	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
 	// AwaitEpoch returns the names of the nodes that do not reach q.Epoch before ctx ends.
 	AwaitEpoch func(ctx context.Context, nodes []core.Member, q *api.StageRequest, epochOf func(*api.StageResponse) uint64) (late []string)
 	// DrainHints delivers the hints that the node has for target, or some of them if more is true.
@@ -51,8 +47,6 @@ type Service struct {
 	// BulkRoom, which is optional, returns the number of bytes that a restore could add to the
 	// store.
 	BulkRoom func() (bytes int64, known bool)
-	// NameOf returns the name of a node, for responses and errors.
-	NameOf func(id uint64) string
 	// Pacer limits the bytes that the node exports and imports. Imports yield in the transport.
 	Pacer transfer.Pacer
 }
@@ -85,7 +79,7 @@ func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.Prep
 	if err := s.CheckStore(); err != nil { // kvctl then stops waiting for its other calls
 		return nil, unavailable(err)
 	}
-	t := s.Topology()
+	t := s.Cluster.Topology()
 	r := &api.PrepareResponse{
 		ClusterId: t.ClusterID, Epoch: t.Epoch, Quorum: uint32(min(t.Replicas, len(t.Members))/2 + 1),
 		VersionFloor: t.Reaping.Floor.Version, Replicas: uint32(min(t.Replicas, len(t.Members))),
@@ -109,7 +103,7 @@ func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.Prep
 	for _, k := range s.Hints.Backlogs() {
 		_, more, err := s.DrainHints(ctx, k.Target)
 		if err != nil {
-			r.Unavailable = append(r.Unavailable, s.NameOf(k.Target))
+			r.Unavailable = append(r.Unavailable, s.Cluster.NameOf(k.Target))
 		}
 		r.More = r.More || more
 	}
@@ -121,7 +115,7 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	if len(q.From) != 16 || binary.BigEndian.Uint64(q.From) > q.Last {
 		return nil, status.Errorf(codes.InvalidArgument, "from is %.32x, want a token of 16 bytes that is not after last, %016x", q.From, q.Last)
 	}
-	if err := checkExportable(s.Topology(), q.ClusterId); err != nil {
+	if err := checkExportable(s.Cluster.Topology(), q.ClusterId); err != nil {
 		return nil, err
 	}
 	now := int64(1) // without a checked clock, omit only deleted keys
@@ -161,7 +155,7 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 
 func (s *Service) namesOf(nodes []uint64) (names []string) {
 	for _, id := range nodes {
-		names = append(names, s.NameOf(id))
+		names = append(names, s.Cluster.NameOf(id))
 	}
 	return names
 }
@@ -217,7 +211,7 @@ func (s *Service) Record(ctx context.Context, q *api.RecordRequest) (*api.Record
 
 // update is UpdateTopology for a function that may refuse the update with a gRPC status.
 func (s *Service) update(ctx context.Context, next func(t *core.Topology) (*core.Topology, error)) (refused error) {
-	err := s.UpdateTopology(ctx, func(t *core.Topology) (to *core.Topology) {
+	err := s.Cluster.UpdateTopology(ctx, func(t *core.Topology) (to *core.Topology) {
 		to, refused = next(t)
 		return to
 	})

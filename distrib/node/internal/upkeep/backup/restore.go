@@ -179,7 +179,7 @@ func withNamespaces(t *core.Topology, add []*api.Namespace) (core.Namespaces, er
 func (s *Service) checkEmpty(ctx context.Context) error {
 	for from := (quorum.Cursor{}); ; {
 		page, err := s.Quorum.Export(ctx, from, quorum.ExportOptions{Last: math.MaxUint64})
-		switch restore := s.Topology().Restore; {
+		switch restore := s.Cluster.Topology().Restore; {
 		case err != nil:
 			return unavailable(err)
 		case len(page.Entries) > 0 && restore != nil && restore.Done && restore.Into == nil:
@@ -189,7 +189,7 @@ func (s *Service) checkEmpty(ctx context.Context) error {
 			return status.Errorf(codes.FailedPrecondition, "the cluster is not empty: it has the key %.80q, or a tombstone of it; "+
 				"restore into a new cluster, or into a new namespace with --into", page.Entries[0].Key)
 		case len(page.Missed) > 0:
-			return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s does not answer or is rebuilding", s.NameOf(page.Missed[0]))
+			return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s does not answer or is rebuilding", s.Cluster.NameOf(page.Missed[0]))
 		case !page.More:
 			return nil
 		}
@@ -213,7 +213,7 @@ func (s *Service) stopClients(ctx context.Context, q *api.BeginRestoreRequest) e
 
 // allowImports performs steps 3 and 4, up to the second wait. It returns the ID of the restore.
 func (s *Service) allowImports(ctx context.Context, q *api.BeginRestoreRequest) (uint64, error) {
-	checked := s.Topology().Restore
+	checked := s.Cluster.Topology().Restore
 	if err := s.awaitMembers(ctx, (*api.StageResponse).GetOldestEpoch); err != nil {
 		return 0, err
 	}
@@ -263,7 +263,7 @@ const awaitTimeout = 5 * time.Second
 func (s *Service) awaitMembers(ctx context.Context, epochOf func(*api.StageResponse) uint64) error {
 	ctx, cancel := s.Scheduler.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
-	t := s.Topology()
+	t := s.Cluster.Topology()
 	if late := s.AwaitEpoch(ctx, t.Members, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}, epochOf); len(late) > 0 {
 		return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s did not confirm epoch %d", strings.Join(late, ", "), t.Epoch)
 	}
@@ -275,7 +275,7 @@ func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.Import
 	// The pinned view makes a reaping round wait for this import, even after the restore has ended.
 	v, release := s.Rebalancer.View()
 	defer release()
-	t := s.Topology()
+	t := s.Cluster.Topology()
 	if t.Epoch < v.Epoch() {
 		return nil, unavailable(core.ErrTopologyChanged)
 	}

@@ -16,7 +16,7 @@ import (
 // repairAroundDamage repairs the tokens of a range that none of the nodes refuses as damaged, and
 // returns those that stay unrepaired.
 func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bounds ring.Span) (left damage.Tokens) {
-	y := s.opts.Survey(ctx, nodes)
+	y := s.opts.Recoverer.Survey(ctx, nodes)
 	for _, id := range nodes {
 		left = left.With(y[id].Corrupt.Within(bounds)...)
 	}
@@ -57,7 +57,7 @@ func (s *Repairer) rebuildTokens(ctx context.Context, nodes []uint64, tokens dam
 			others := slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == failed.Node })
 			err = s.rebuildTokens(ctx, others, damage.Tokens{span}, mode)
 		case failed.Node != s.opts.Self.ID || s.StorageHealth().Stuck:
-			corrupt := s.opts.Survey(ctx, []uint64{failed.Node})[failed.Node].Corrupt
+			corrupt := s.opts.Recoverer.Survey(ctx, []uint64{failed.Node})[failed.Node].Corrupt
 			if corrupt.Overlaps(span.First, span.Last) && !slices.Contains(corrupt, wholeRing) {
 				err = s.rebuildTokens(ctx, nodes, damage.Tokens{span}.Without(corrupt), mode)
 			}
@@ -78,7 +78,7 @@ func (s *Repairer) shareLoss(ctx context.Context, owners []uint64, bounds ring.S
 		return nil
 	}
 	var blocked damage.Tokens
-	y := s.opts.Survey(ctx, owners)
+	y := s.opts.Recoverer.Survey(ctx, owners)
 	for _, id := range owners {
 		sources := slices.DeleteFunc(slices.Clone(owners), func(other uint64) bool { return other == id })
 		switch o := y[id]; {

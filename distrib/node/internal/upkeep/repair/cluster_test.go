@@ -76,7 +76,7 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 	n := &node{Node: handlertest.Start(c.t, replica.Options{Store: guard, Node: id})}
 	dirty, err := antientropy.OpenDirty(guard, nil)
 	require.NoError(c.t, errors.Join(err, LoadDigests(n.Data, 0)))
-	rebalancer, err := topology.New(topology.Options{Self: id, Store: guard, Replica: n.Data, Hints: n.Hints, Dirty: dirty, Liveness: c.liveness})
+	rebalancer, err := topology.New(topology.Options{Self: id, Node: adoptingNode{}, Store: guard, Replica: n.Data, Hints: n.Hints, Dirty: dirty, Liveness: c.Liveness})
 	require.NoError(c.t, err)
 	require.NoError(c.t, rebalancer.Adopt(c.topology))
 	pacer := transfer.NewBucket(scheduler, transfer.DefaultRate).NewPacer(nil)
@@ -84,17 +84,30 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 		Copies: pacer, Comparisons: pacer, Digests: pacer,
 		Self: c.topology.Members[id-1], Store: guard, Recovery: n.Recovery, Data: n.Data, Hints: n.Hints, Dirty: dirty, Rebalancer: rebalancer,
 		Transport: c, Meters: &transfer.Meters{}, Scheduler: scheduler, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
-		Topology: func() *core.Topology { return c.topology }, Survey: c.survey, NameOf: nameOf, Liveness: c.liveness, Peers: c.peers,
-		UpdateTopology: c.updateTopology, VersionTime: time.Now,
-		LossAccepted: func() bool { return n.lossAccepted },
+		Cluster: c, Gossip: c, Recoverer: recoverer{c, &n.lossAccepted},
 	})
-	n.Node.SalvageKeys = n.Repairer.SalvageKeys
-	n.Node.AcceptDelegation = n.Repairer.AcceptDelegation
+	n.Handler.Repairer = n.Repairer
 	c.nodes[id] = n
 	return n
 }
 
 func nameOf(id uint64) string { return fmt.Sprint("n", id) }
+
+func (c *cluster) NameOf(id uint64) string  { return nameOf(id) }
+func (c *cluster) Topology() *core.Topology { return c.topology }
+
+type recoverer struct {
+	*cluster
+	lossAccepted *bool
+}
+
+func (r recoverer) LossAccepted() bool   { return *r.lossAccepted }
+func (recoverer) VersionTime() time.Time { return time.Now() }
+
+// adoptingNode is the topology.Node of a rebalancer that only adopts topologies.
+type adoptingNode struct{ topology.Node }
+
+func (adoptingNode) PersistEpoch(uint64) error { return nil }
 
 // publish makes all nodes adopt t.
 func (c *cluster) publish(t *core.Topology) {
@@ -104,32 +117,32 @@ func (c *cluster) publish(t *core.Topology) {
 	}
 }
 
-func (c *cluster) updateTopology(_ context.Context, next func(*core.Topology) *core.Topology) error {
+func (c *cluster) UpdateTopology(_ context.Context, next func(*core.Topology) *core.Topology) error {
 	c.publish(next(c.topology))
 	return nil
 }
 
-func (c *cluster) liveness(id uint64) core.Liveness {
+func (c *cluster) Liveness(id uint64) core.Liveness {
 	if slices.Contains(c.down, id) {
 		return core.Down
 	}
 	return core.Up
 }
 
-func (c *cluster) peers() (list []core.Peer) {
+func (c *cluster) Members() (list []core.Peer) {
 	for _, m := range slices.Concat(c.topology.Members, c.topology.Joining) {
-		if c.liveness(m.ID) == core.Up {
+		if c.Liveness(m.ID) == core.Up {
 			list = append(list, core.Peer{Node: m.ID, State: core.NodeState{Epoch: c.topology.Epoch}})
 		}
 	}
 	return list
 }
 
-func (c *cluster) survey(_ context.Context, nodes []uint64) recovery.Survey {
+func (c *cluster) Survey(_ context.Context, nodes []uint64) recovery.Survey {
 	y := recovery.Survey{}
 	for _, id := range nodes {
 		o := recovery.Owner{Epoch: c.topology.Epoch, OldestEpoch: c.topology.Epoch}
-		if c.liveness(id) == core.Down {
+		if c.Liveness(id) == core.Down {
 			o = recovery.Owner{Records: recovery.Unknown, Registers: recovery.Unknown, Err: fmt.Errorf("%s: %w", nameOf(id), core.ErrUnreachable)}
 		} else if n := c.nodes[id]; n != nil {
 			o.Records, o.Registers = n.state().Holdings()

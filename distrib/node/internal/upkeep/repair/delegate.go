@@ -63,7 +63,7 @@ func (s *Repairer) keptSlots(manyDirty bool) damage.Tokens {
 func (s *Repairer) delegateRange(ctx context.Context, r ring.Span, failed map[uint64]bool) (left slotList) {
 	v, release := s.opts.Rebalancer.View()
 	defer release()
-	unavailable := func(id uint64) bool { return failed[id] || s.opts.Liveness(id) == core.Down }
+	unavailable := func(id uint64) bool { return failed[id] || s.opts.Gossip.Liveness(id) == core.Down }
 	for _, g := range ring.Overlapping(v.Segments(), r.First, r.Last) {
 		q := core.RangeHashesRequest{First: max(r.First, g.First.Hi), Last: min(r.Last, g.Last.Hi), Count: 1, Delegate: g.Nodes[0]}
 		if slices.ContainsFunc(g.Nodes, unavailable) {

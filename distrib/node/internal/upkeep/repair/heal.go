@@ -198,11 +198,11 @@ func (s *Repairer) fenceLostState(ctx context.Context) (fenced []uint64, err err
 	if oldest := s.opts.Rebalancer.OldestEpoch(); oldest < epoch {
 		return nil, fmt.Errorf("this node has in-flight operations from epoch %d", oldest)
 	}
-	for _, id := range s.otherNodes(s.opts.Topology()) {
-		if s.opts.Liveness(id) == core.Down {
+	for _, id := range s.otherNodes(s.opts.Cluster.Topology()) {
+		if s.opts.Gossip.Liveness(id) == core.Down {
 			continue
 		}
-		if err := s.checkFenced(id, s.opts.Survey(ctx, []uint64{id})[id], epoch); err != nil {
+		if err := s.checkFenced(id, s.opts.Recoverer.Survey(ctx, []uint64{id})[id], epoch); err != nil {
 			return nil, err
 		}
 		fenced = append(fenced, id)

@@ -43,7 +43,9 @@ func (s *Repairer) healRanges(ctx context.Context, acceptLoss bool) (failed erro
 		return err
 	}
 	raise := sync.OnceValue(func() error {
-		return s.opts.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.RaiseVersions(t, s.opts.VersionTime(), 0) })
+		return s.opts.Cluster.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+			return topology.RaiseVersions(t, s.opts.Recoverer.VersionTime(), 0)
+		})
 	})
 	for _, space := range []core.Space{core.SpaceRegister, core.SpaceData} {
 		failed = cmp.Or(failed, s.healSpace(ctx, rangeHealer{Repairer: s, space: space, fenced: fenced, acceptLoss: acceptLoss, raiseVersions: raise}))
@@ -185,7 +187,7 @@ func (r *rangeHealer) fetchPages(ctx context.Context, q core.KeysRequest) (pages
 	fetch := func(id uint64) error {
 		page, err := r.opts.Transport.Keys(ctx, id, new(q))
 		if err != nil {
-			return fmt.Errorf("copy a corrupt range from %s: %w", r.opts.NameOf(id), err)
+			return fmt.Errorf("copy a corrupt range from %s: %w", r.opts.Cluster.NameOf(id), err)
 		}
 		pages = append(pages, page)
 		return nil
@@ -195,9 +197,9 @@ func (r *rangeHealer) fetchPages(ctx context.Context, q core.KeysRequest) (pages
 	var transient error
 	for _, id := range r.sources {
 		if !slices.Contains(r.fenced, id) {
-			causes = append(causes, r.opts.NameOf(id)+" is down")
+			causes = append(causes, r.opts.Cluster.NameOf(id)+" is down")
 		} else if err := fetch(id); errors.Is(err, core.ErrDamaged) {
-			causes, damaged = append(causes, r.opts.NameOf(id)+" has lost it too"), append(damaged, id)
+			causes, damaged = append(causes, r.opts.Cluster.NameOf(id)+" has lost it too"), append(damaged, id)
 		} else if err != nil {
 			transient = err
 		}

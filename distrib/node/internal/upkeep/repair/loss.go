@@ -36,12 +36,12 @@ func (s *Repairer) ownSegments() []ring.Segment {
 }
 
 func (s *Repairer) remaining(owners []uint64) []uint64 {
-	return topology.Remaining(s.opts.Topology(), owners)
+	return topology.Remaining(s.opts.Cluster.Topology(), owners)
 }
 
 // surveyOwners surveys the remaining owners of the given segments.
 func (s *Repairer) surveyOwners(ctx context.Context, segments []ring.Segment) recovery.Survey {
-	return s.opts.Survey(ctx, s.ownersOf(segments))
+	return s.opts.Recoverer.Survey(ctx, s.ownersOf(segments))
 }
 
 // ownersOf returns the remaining owners of the given segments, in ascending order.
@@ -73,8 +73,8 @@ func (s *Repairer) updateAwaitedOwners() {
 	var down []string
 	if s.state().Holding() != recovery.Complete {
 		for _, id := range s.ownersOf(s.ownSegments()) {
-			if s.opts.Liveness(id) == core.Down {
-				down = append(down, s.opts.NameOf(id))
+			if s.opts.Gossip.Liveness(id) == core.Down {
+				down = append(down, s.opts.Cluster.NameOf(id))
 			}
 		}
 	}
@@ -90,11 +90,11 @@ func (s *Repairer) updateAwaitedOwners() {
 func (s *Repairer) CanRemoveDead(ctx context.Context, dead []uint64) error {
 	for _, gone := range dead {
 		segments := s.placement().ReadRing().SegmentsOf(gone)
-		y := s.opts.Survey(ctx, slices.DeleteFunc(s.ownersOf(segments), func(id uint64) bool { return slices.Contains(dead, id) }))
+		y := s.opts.Recoverer.Survey(ctx, slices.DeleteFunc(s.ownersOf(segments), func(id uint64) bool { return slices.Contains(dead, id) }))
 		for _, g := range segments {
 			if id, found := blockedOwner(g.Nodes, y); found {
 				return fmt.Errorf("acknowledged writes could be lost, because %s is still rebuilding from %s: "+
-					"start %[2]s, or run kvctl cluster recover --lost %[2]s if it is gone for good", s.opts.NameOf(id), s.opts.NameOf(gone))
+					"start %[2]s, or run kvctl cluster recover --lost %[2]s if it is gone for good", s.opts.Cluster.NameOf(id), s.opts.Cluster.NameOf(gone))
 			}
 		}
 	}
@@ -127,14 +127,14 @@ func (s *Repairer) checkLoss(ctx context.Context) {
 	}
 	segments := s.ownSegments()
 	y := s.surveyOwners(ctx, segments)
-	if state.Loss != nil && s.opts.LossAccepted() {
+	if state.Loss != nil && s.opts.Recoverer.LossAccepted() {
 		err := s.acceptLoss(ctx, state.Loss, segments, y)
 		if ctx.Err() == nil {
 			s.logError("failed to continue after the forced recovery; will retry", err)
 		}
 		return
 	}
-	if c := s.opts.Topology().Change; c != nil && (state.Loss != nil || !c.Forced) {
+	if c := s.opts.Cluster.Topology().Change; c != nil && (state.Loss != nil || !c.Forced) {
 		for _, id := range c.Dead {
 			if c.Forced || y[id].Err != nil {
 				y[id] = recovery.LostOwner()

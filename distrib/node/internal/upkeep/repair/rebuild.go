@@ -39,7 +39,7 @@ func (s *Repairer) repairLoop(ctx context.Context) {
 			if s.opts.Dirty.Count() > 0 {
 				// In a large cluster, a slot that waits for a node also has segments of other
 				// nodes. Each retry repairs those again.
-				wait *= time.Duration(min(max(1, len(s.opts.Topology().Members)/nodesPerRetryTick), maxRepairRetryTicks))
+				wait *= time.Duration(min(max(1, len(s.opts.Cluster.Topology().Members)/nodesPerRetryTick), maxRepairRetryTicks))
 			}
 		}
 		if s.state().Rebuild != recovery.RebuildNone && attempts < fastAttempts {
@@ -80,7 +80,7 @@ func (s *Repairer) Pending() bool {
 	case last == nil, last.delegations != s.delegations.Load(), s.sched.Now().Sub(last.ended) > 2*maxRepairRetryTicks*tick:
 		return true
 	}
-	return slices.ContainsFunc(s.opts.Peers(), func(p core.Peer) bool { return p.Since.After(last.began) })
+	return slices.ContainsFunc(s.opts.Gossip.Members(), func(p core.Peer) bool { return p.Since.After(last.began) })
 }
 
 // tryRebuild repairs the dirty ranges that this node owns, and ends the rebuild if that succeeds.
@@ -240,8 +240,8 @@ func (l *slotList) add(first, last uint64) {
 // A large cluster always has nodes that are down. Such a node counts only if it shares a segment
 // with this one, and needs only the epoch in which this node started.
 func (s *Repairer) epochPropagated() bool {
-	t, gossiped := s.opts.Topology(), map[uint64]uint64{}
-	for _, p := range s.opts.Peers() {
+	t, gossiped := s.opts.Cluster.Topology(), map[uint64]uint64{}
+	for _, p := range s.opts.Gossip.Members() {
 		gossiped[p.Node] = p.State.Epoch
 	}
 	own := s.placement().SegmentsOf(s.opts.Self.ID)
@@ -250,7 +250,7 @@ func (s *Repairer) epochPropagated() bool {
 		switch c := t.Change; {
 		case epoch >= t.Epoch, c != nil && slices.Contains(c.Dead, id):
 			return false
-		case s.opts.Liveness(id) != core.Down:
+		case s.opts.Gossip.Liveness(id) != core.Down:
 			return true
 		}
 		return epoch < s.firstEpoch && slices.ContainsFunc(own, func(g ring.Segment) bool { return slices.Contains(g.Nodes, id) })
@@ -309,7 +309,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 			owners = s.remaining(v.ReadRing().IDs(segment.First))
 		}
 		mine := slices.Contains(owners, s.opts.Self.ID)
-		nodes := slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return s.opts.Liveness(id) == core.Down })
+		nodes := slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return s.opts.Gossip.Liveness(id) == core.Down })
 		if len(nodes) != len(segment.Nodes) {
 			left.add(first, last)
 		}

@@ -38,7 +38,7 @@ func (s *Repairer) prefetch(ctx context.Context, spans []ring.Span) {
 	for _, r := range spans {
 		for _, g := range ring.Overlapping(v.ReadRing().SegmentsOf(s.opts.Self.ID), r.First, r.Last) {
 			owners := s.remaining(g.Nodes)
-			if len(owners) > 1 && !slices.ContainsFunc(owners, func(id uint64) bool { return s.opts.Liveness(id) == core.Down }) {
+			if len(owners) > 1 && !slices.ContainsFunc(owners, func(id uint64) bool { return s.opts.Gossip.Liveness(id) == core.Down }) {
 				ranges = append(ranges, antientropy.SharedRange{Span: ring.Span{First: max(r.First, g.First.Hi), Last: min(r.Last, g.Last.Hi)}, Nodes: owners})
 			}
 		}
@@ -59,7 +59,7 @@ func (y *rebuildSurvey) includesAny(ctx context.Context, owners []uint64) bool {
 		return ok
 	})
 	if len(unknown) > 0 {
-		maps.Copy(y.known, y.opts.Survey(ctx, unknown))
+		maps.Copy(y.known, y.opts.Recoverer.Survey(ctx, unknown))
 	}
 	records, _ := y.known.Holdings(owners)
 	return slices.ContainsFunc(records, isRebuildingEmpty)
@@ -69,6 +69,6 @@ func (y *rebuildSurvey) includesAny(ctx context.Context, owners []uint64) bool {
 // repair under v then needs only the old owners. Each new owner will compare its ranges with all of
 // them, after they have begun to refuse the requests of v.
 func (s *Repairer) precedesVerify(v *ring.View) bool {
-	t := s.opts.Topology()
+	t := s.opts.Cluster.Topology()
 	return t.Epoch == v.Epoch() && t.Change != nil && (t.Change.Stage == core.StageWriteBoth || t.Change.Stage == core.StageStream)
 }

@@ -80,7 +80,7 @@ func (s *Repairer) finishRegisters(ctx context.Context) error {
 func (s *Repairer) rejoin(ctx context.Context) (err error) {
 	switch {
 	case s.state().DroppedTail:
-		err = s.opts.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.SkipVersions(t, s.opts.VersionTime()) })
+		err = s.opts.Cluster.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.SkipVersions(t, s.opts.Recoverer.VersionTime()) })
 	case !s.opts.JustJoined:
 		err = s.startEpoch(ctx)
 	}
@@ -92,7 +92,7 @@ func (s *Repairer) rejoin(ctx context.Context) (err error) {
 
 // startEpoch starts a new topology epoch that changes nothing else.
 func (s *Repairer) startEpoch(ctx context.Context) error {
-	err := s.opts.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+	err := s.opts.Cluster.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 		next := *t
 		next.Epoch++
 		return &next
@@ -240,7 +240,7 @@ func intersectsMajorities(owners []uint64, replicas int, y recovery.Survey) bool
 func (s *Repairer) checkFenced(id uint64, o recovery.Owner, rejoin uint64) error {
 	if o.Err == nil && o.OldestEpoch < rejoin {
 		return fmt.Errorf("node %s still has in-flight operations from epoch %d, which precedes this node's rejoin epoch %d",
-			s.opts.NameOf(id), o.OldestEpoch, rejoin)
+			s.opts.Cluster.NameOf(id), o.OldestEpoch, rejoin)
 	}
 	return o.Err
 }

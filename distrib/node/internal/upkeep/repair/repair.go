@@ -53,6 +53,9 @@ const tick = time.Second
 // Options configures a Repairer. All fields are required unless they are numbers.
 type Options struct {
 	Self       core.Member
+	Cluster    core.Cluster
+	Gossip     Gossip
+	Recoverer  Recoverer
 	Store      *damage.Guard
 	Recovery   *recovery.Tracker
 	Data       *replica.Replica
@@ -73,23 +76,8 @@ type Options struct {
 	// Corruptions is the number of quarantines during the start.
 	Corruptions int64
 
-	// Topology returns the latest topology that the node knows.
-	Topology func() *core.Topology
-	// UpdateTopology replaces the stored topology with the result of next.
-	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
 	// ReadDecided returns a record that covers every write that key's register has decided.
 	ReadDecided func(ctx context.Context, key []byte) (core.Record, error)
-	// Survey queries the given nodes concurrently.
-	Survey   func(ctx context.Context, nodes []uint64) recovery.Survey
-	NameOf   func(node uint64) string
-	Liveness func(node uint64) core.Liveness
-	// Peers returns the state that the other nodes have gossiped.
-	Peers func() []core.Peer
-	// LossAccepted reports whether a forced recovery has asked the node to continue without its
-	// data.
-	LossAccepted func() bool
-	// VersionTime returns the time for topology.RaiseVersions.
-	VersionTime func() time.Time
 
 	// These are as in server.Options.
 	Now                           func() time.Time
@@ -97,6 +85,23 @@ type Options struct {
 	Dir                           string
 	ScrubInterval, RepairInterval time.Duration
 	DigestLeafBytes               int64
+}
+
+// Gossip knows the state of the other nodes. Package gossip documents the methods.
+type Gossip interface {
+	Liveness(node uint64) core.Liveness
+	Members() []core.Peer
+}
+
+// Recoverer knows which nodes have lost their data.
+type Recoverer interface {
+	// Survey queries the given nodes concurrently.
+	Survey(ctx context.Context, nodes []uint64) recovery.Survey
+	// LossAccepted reports whether a forced recovery has asked this node to continue without its
+	// data.
+	LossAccepted() bool
+	// VersionTime returns the time for topology.RaiseVersions.
+	VersionTime() time.Time
 }
 
 // StaleStore is a store that the Repairer closes itself.
@@ -129,7 +134,7 @@ type Repairer struct {
 
 // New returns a Repairer. It does no background work until the caller runs its Loops.
 func New(opts Options) *Repairer {
-	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Topology().Epoch}
+	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Cluster.Topology().Epoch}
 	s.healer.idle = make(chan struct{}, 1)
 	sched.Notify(s.healer.idle)
 	s.healer.corruptions.Store(opts.Corruptions)
@@ -150,7 +155,7 @@ func (s *Repairer) Loops() []func(context.Context) {
 
 func (s *Repairer) state() recovery.ReplicaState { return s.opts.Recovery.State() }
 
-func (s *Repairer) epoch() uint64 { return s.opts.Topology().Epoch }
+func (s *Repairer) epoch() uint64 { return s.opts.Cluster.Topology().Epoch }
 
 // otherNodes returns the IDs of all members and joining nodes except this one.
 func (s *Repairer) otherNodes(t *core.Topology) (ids []uint64) {

@@ -161,7 +161,7 @@ func TestLeaveDead(t *testing.T) {
 		c.awaitChange()
 		for _, n := range c.nodes {
 			for _, k := range n.Hints.Backlogs() {
-				_, err := n.Hints.Drain(t.Context(), k.Target, nil, func(page []core.PageEntry) error {
+				_, err := n.Hints.Drain(t.Context(), k.Target, n.rebalancer, nil, func(page []core.PageEntry) error {
 					return n.rebalancer.Deliver(t.Context(), k.Target, page)
 				})
 				require.NoError(t, err)

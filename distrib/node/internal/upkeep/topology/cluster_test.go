@@ -62,9 +62,9 @@ func (g gatedStore) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	return g.Mem.DeleteRange(lower, upper, sync)
 }
 
-func (n *node) rebuilt() bool { return n.Recovery.State().Complete() }
+func (n *node) Rebuilt() bool { return n.Recovery.State().Complete() }
 
-func (n *node) canLeave() error {
+func (n *node) CanLeave() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.cannotLeave == n.id {
@@ -86,7 +86,7 @@ func (c *cluster) setRebuilding(id uint64) {
 	for _, n := range c.nodes {
 		if n.id == id {
 			n.SetRebuildState(recovery.RebuildFromAll)
-		} else if !n.rebuilt() {
+		} else if !n.Rebuilt() {
 			n.SetRebuildState(recovery.RebuildNone)
 		}
 	}
@@ -102,6 +102,7 @@ func (c *cluster) setGate(gate chan struct{}) {
 type node struct {
 	*cluster
 	*handlertest.Node
+	readyNode
 	id             uint64
 	store          *storetest.Mem
 	dirtySet       *antientropy.DirtySet
@@ -117,11 +118,28 @@ type node struct {
 func (n *node) Full() bool { return n.diskFull.Load() }
 func (n *node) OnDelete()  {}
 
-// persistEpoch implements Options.PersistEpoch.
-func (n *node) persistEpoch(epoch uint64) error {
+func (n *node) PersistEpoch(epoch uint64) error {
 	n.persistedEpoch.Store(max(epoch, n.persistedEpoch.Load()))
 	return nil
 }
+
+// readyNode is a Node that has all of its data, no registers and no objections.
+type readyNode struct{}
+
+func (readyNode) PersistEpoch(uint64) error                     { return nil }
+func (readyNode) Rebuilt() bool                                 { return true }
+func (readyNode) CanRemoveDead(context.Context, []uint64) error { return nil }
+func (readyNode) CanLeave() error                               { return nil }
+func (readyNode) UpdateRegister(context.Context, []byte) error  { return nil }
+func (readyNode) OnReap([]byte, core.Record)                    {}
+
+type needsDeadNodes struct{ Node }
+
+func (needsDeadNodes) CanRemoveDead(context.Context, []uint64) error {
+	return errors.New("a rebuild has begun")
+}
+
+func (c *cluster) Observe(uint64, error) {}
 
 // detectionDelay is how long the other nodes take to consider a killed node down.
 const detectionDelay = time.Second
@@ -158,16 +176,16 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	n.dirtySet, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
 	n.rebalancer, err = New(Options{
-		Self: id, Store: store, Replica: n.Data, Hints: n.Hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness,
-		QueryStage: n.queryStage, PersistEpoch: n.persistEpoch, Rebuilt: n.rebuilt, CanLeave: n.canLeave,
+		Self: id, Store: store, Replica: n.Data, Hints: n.Hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.Liveness,
+		QueryStage: n.queryStage, Node: n,
 	})
 	require.NoError(c.t, err)
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
 	require.NoError(c.t, n.rebalancer.Adopt(t))
-	n.View, n.CanAcceptWrites = n.rebalancer.View, n.rebalancer.CanAcceptWrites
+	n.Placement = n.rebalancer
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: handlertest.Async{Transport: n}, Liveness: c.liveness,
+		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: handlertest.Async{Transport: n}, Detector: c,
 		MarkDirty: func(key []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -212,8 +230,8 @@ func (n *node) repairDirty(ctx context.Context) {
 func (n *node) backgroundLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, k := range n.Hints.Backlogs() {
-			if n.liveness(k.Target) != core.Down && !n.isIdle() {
-				_, _ = n.Hints.Drain(ctx, k.Target, nil, func(page []core.PageEntry) error { return n.rebalancer.Deliver(ctx, k.Target, page) })
+			if n.Liveness(k.Target) != core.Down && !n.isIdle() {
+				_, _ = n.Hints.Drain(ctx, k.Target, n.rebalancer, nil, func(page []core.PageEntry) error { return n.rebalancer.Deliver(ctx, k.Target, page) })
 			}
 		}
 		n.repairDirty(ctx)
@@ -295,7 +313,7 @@ func (c *cluster) uniqueDot() vclock.Dot {
 	return vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(c.randomDuration(1<<60)) + 1}, Counter: 1}
 }
 
-func (c *cluster) liveness(id uint64) core.Liveness {
+func (c *cluster) Liveness(id uint64) core.Liveness {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if at, down := c.killedAt[id]; down && time.Since(at) > detectionDelay {

@@ -60,9 +60,9 @@ func (m *Rebalancer) Deliver(ctx context.Context, target uint64, page []core.Pag
 // ErrNodeDown means that a delivery needs a node that is down.
 var ErrNodeDown = errors.New("node is down")
 
-// CheckDelivery implements hint.Options.CheckDelivery. Its error wraps ErrNodeDown. Without this
-// check, one key would fail its whole page, whose owners may never be up together in a large
-// cluster. The node must have adopted a topology.
+// CheckDelivery implements hint.Router. Its error wraps ErrNodeDown. Without this check, one key
+// would fail its whole page, whose owners may never be up together in a large cluster. The node
+// must have adopted a topology.
 func (m *Rebalancer) CheckDelivery(target uint64, key []byte) (last uint64, err error) {
 	p := m.views.current.Load().placement
 	for _, d := range p.planDeliveries(target, []core.PageEntry{{Key: key}}) {

@@ -1,8 +1,6 @@
 package topology
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -493,7 +491,7 @@ func TestCommitAtAnotherNode(t *testing.T) {
 		c.preload(50)
 		p, err := c.node(1).rebalancer.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "join", Node: "n4"}}})
 		require.NoError(t, err)
-		c.node(3).rebalancer.opts.CanRemoveDead = func(context.Context, []uint64) error { return errors.New("a rebuild has begun") }
+		c.node(3).rebalancer.opts.Node = needsDeadNodes{c.node(3)}
 		_, err = c.node(3).rebalancer.Commit(t.Context(), &api.CommitRequest{Id: p.Id})
 		require.ErrorContains(t, err, "a rebuild has begun")
 		first, err := c.node(2).rebalancer.Commit(t.Context(), &api.CommitRequest{Id: p.Id})

@@ -35,7 +35,7 @@ func (m *Rebalancer) reapTask(ctx context.Context, p *placement) error {
 	if err != nil {
 		return err
 	}
-	if t.Reaping.Stage == reapMark && !m.opts.Rebuilt() { // a copy in flight may hold an overwritten value
+	if t.Reaping.Stage == reapMark && !m.opts.Node.Rebuilt() { // a copy in flight may hold an overwritten value
 		return errors.New("node is still rebuilding its data")
 	}
 	m.mu.Lock()
@@ -89,10 +89,7 @@ func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 // go on after a failure, because it then keeps the key, and the next round tries again.
 func (a *reapAttempt) registerUpdater(ctx context.Context) func(key []byte) {
 	return func(key []byte) {
-		if a.opts.UpdateRegister == nil {
-			return
-		}
-		if err := a.opts.UpdateRegister(ctx, slices.Clone(key)); err != nil {
+		if err := a.opts.Node.UpdateRegister(ctx, slices.Clone(key)); err != nil {
 			a.opts.Logger.Debug("could not merge a dead record into its register", "error", err)
 		}
 	}
@@ -245,6 +242,6 @@ func (a *reapAttempt) removeMarked(ctx context.Context) error {
 	}
 	return a.opts.Replica.Reaper.Reap(ctx, round.Floor, allow, func(key []byte, record core.Record) {
 		records++
-		a.opts.OnReap(key, record)
+		a.opts.Node.OnReap(key, record)
 	})
 }

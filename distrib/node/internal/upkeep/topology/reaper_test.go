@@ -38,7 +38,7 @@ func newReapEnv(t *testing.T) *reapEnv {
 	s := storetest.NewMem()
 	epochs, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
-	o := Options{Self: 1, Store: s, Meta: meta.NewMemory(), Transport: inSyncTransport{}}
+	o := Options{Self: 1, Node: readyNode{}, Store: s, Meta: meta.NewMemory(), Transport: inSyncTransport{}}
 	o.Liveness = func(uint64) core.Liveness { return core.Up }
 	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: epochs})
@@ -108,7 +108,7 @@ func TestReapingWaitsForHints(t *testing.T) {
 			_, err = hints.Read(&core.ReadRequest{Key: tombstone, HintFor: 2})
 			require.NoError(t, err)
 		}
-		_, err = hints.Drain(t.Context(), 2, nil, func([]core.PageEntry) error { return nil })
+		_, err = hints.Drain(t.Context(), 2, l, nil, func([]core.PageEntry) error { return nil })
 		require.NoError(t, err)
 		require.Equal(t, !read, l.reaped(), "hint served during the round: %v", read)
 	}

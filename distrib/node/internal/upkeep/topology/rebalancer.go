@@ -27,6 +27,7 @@ import (
 // that it is optional.
 type Options struct {
 	Self    uint64
+	Node    Node
 	Store   core.Store
 	Replica *replica.Replica // backed by Store
 	Hints   *hint.Hints      // backed by Store
@@ -42,22 +43,6 @@ type Options struct {
 	Liveness func(node uint64) core.Liveness
 	// QueryStage calls the Stage RPC of another node.
 	QueryStage func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
-	// PersistEpoch durably records an epoch before the node adopts and reports it. The node needs
-	// the record to keep refusing register requests from older epochs after a restart. It is
-	// optional if there are no registers.
-	PersistEpoch func(epoch uint64) error
-	// PersistHandOff, if set, durably records that the node has finished the clean-up stage that
-	// began in epoch. See core.HandOff.
-	PersistHandOff func(epoch uint64) error
-	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
-	// and the mark stage do not finish until it returns true. The default always returns true.
-	Rebuilt func() bool
-	// CanRemoveDead, if set, returns an error if a change could not finish without the given nodes.
-	CanRemoveDead func(ctx context.Context, dead []uint64) error
-	// CanLeave returns an error if this node must not leave yet, for example because it is still a
-	// member of the metadata store. It is polled during the clean-up stage. By default, a node may
-	// leave as soon as it has handed off its data.
-	CanLeave func() error
 	// Pacer limits the bytes of keys and values that this node transfers for rebalancing or reads
 	// for reaping. The default allows transfer.DefaultRate.
 	Pacer transfer.Pacer
@@ -67,15 +52,30 @@ type Options struct {
 	// between reaping rounds. The default is DefaultReapAfter.
 	ReapAfter time.Duration
 	// Time provides the time for reaping. The default trusts the system's clock.
-	Time *clockoffset.Monitor
-	// UpdateRegister, if set, makes the register of a key decide a value that includes the key's
-	// eventual writes. See replica.Reaper.MarkDead.
-	UpdateRegister func(ctx context.Context, key []byte) error
-	// OnReap, if set, is called with each reaped key. See replica.Reaper.Reap.
-	OnReap     func(key []byte, record core.Record)
+	Time       *clockoffset.Monitor
 	Placements *Placements     // optional
 	Scheduler  sched.Scheduler // optional
 	Logger     *slog.Logger    // optional
+}
+
+// Node is the server to which a Rebalancer belongs.
+type Node interface {
+	// PersistEpoch durably records an epoch before the node adopts and reports it. The node needs
+	// the record to keep refusing register requests from older epochs after a restart.
+	PersistEpoch(epoch uint64) error
+	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
+	// and the mark stage do not finish until it returns true.
+	Rebuilt() bool
+	// CanRemoveDead returns an error if a change could not finish without the given nodes.
+	CanRemoveDead(ctx context.Context, dead []uint64) error
+	// CanLeave returns an error if this node must not leave yet, for example because it is still a
+	// member of the metadata store. It is polled during the clean-up stage.
+	CanLeave() error
+	// UpdateRegister makes the register of a key decide a value that includes the key's eventual
+	// writes. See replica.Reaper.MarkDead.
+	UpdateRegister(ctx context.Context, key []byte) error
+	// OnReap is called with each reaped key. See replica.Reaper.Reap.
+	OnReap(key []byte, record core.Record)
 }
 
 // Rebalancer runs one node's share of topology changes and of tombstone reaping. It also tracks the
@@ -120,21 +120,6 @@ func New(opts Options) (*Rebalancer, error) {
 	if opts.Time == nil {
 		opts.Time = clockoffset.Trusting(time.Now)
 	}
-	if opts.OnReap == nil {
-		opts.OnReap = func([]byte, core.Record) {}
-	}
-	if opts.PersistEpoch == nil {
-		opts.PersistEpoch = func(uint64) error { return nil }
-	}
-	if opts.PersistHandOff == nil {
-		opts.PersistHandOff = func(uint64) error { return nil }
-	}
-	if opts.Rebuilt == nil {
-		opts.Rebuilt = func() bool { return true }
-	}
-	if opts.CanLeave == nil {
-		opts.CanLeave = func() error { return nil }
-	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -154,7 +139,7 @@ func New(opts Options) (*Rebalancer, error) {
 // Adopt makes t the topology for new operations and wakes the background loops. It ignores t if the
 // node already has the same or a later epoch.
 func (m *Rebalancer) Adopt(t *core.Topology) error {
-	if err := m.opts.PersistEpoch(t.Epoch); err != nil {
+	if err := m.opts.Node.PersistEpoch(t.Epoch); err != nil {
 		return err
 	}
 	if err := m.persistFence(t.Fence); err != nil {
@@ -196,8 +181,7 @@ func (m *Rebalancer) View() (v *ring.View, release func()) {
 }
 
 // Admit checks a request from another node against the fence and the membership, and pins the
-// current view until release is called. It is meant for transport.ServerOptions.Admit. Its errors
-// match core.ErrRefused.
+// current view until release is called. Its errors match core.ErrRefused.
 func (m *Rebalancer) Admit(from, epoch uint64) (release func(), err error) {
 	// The node may have gone on with other lost nodes, and its data must not spread.
 	if t := m.topology(); t != nil && t.Change != nil && IsExpelled(t, m.opts.Self) {
@@ -282,7 +266,7 @@ func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 // deliverHints delivers the hints for target, whether or not it is up. It leaves out the keys for
 // which keep returns true. keep may be nil.
 func (m *Rebalancer) deliverHints(ctx context.Context, target uint64, keep func(key []byte) bool) error {
-	_, err := m.opts.Hints.Drain(ctx, target, keep, func(page []core.PageEntry) error { return m.Deliver(ctx, target, page) })
+	_, err := m.opts.Hints.Drain(ctx, target, m, keep, func(page []core.PageEntry) error { return m.Deliver(ctx, target, page) })
 	return err
 }
 
@@ -294,7 +278,7 @@ func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 	}
 	// A corrupt store can lose hints during the delivery. CanLeave reports that until the slots
 	// have been marked dirty, so the checks must come in this order.
-	if err := errors.Join(m.opts.CanLeave(), failed); err != nil {
+	if err := errors.Join(m.opts.Node.CanLeave(), failed); err != nil {
 		return err
 	}
 	if m.opts.Dirty != nil && m.opts.Dirty.Count() > 0 {

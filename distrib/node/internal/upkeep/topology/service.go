@@ -71,10 +71,7 @@ func (m *Rebalancer) checkRemoved(ctx context.Context, t *core.Topology, changes
 // checkDead returns a gRPC status error if p could not finish without the dead nodes that it
 // removes.
 func (m *Rebalancer) checkDead(ctx context.Context, p *Plan) error {
-	if m.opts.CanRemoveDead == nil {
-		return nil
-	}
-	if err := m.opts.CanRemoveDead(ctx, p.dead); err != nil {
+	if err := m.opts.Node.CanRemoveDead(ctx, p.dead); err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
 	return nil
@@ -204,7 +201,7 @@ func (m *Rebalancer) AutoJoin(ctx context.Context) error {
 		return m.abortAutoJoin(ctx)
 	}
 	isDown := func(n core.Member) bool { return m.down(n.ID) }
-	if t.Change != nil || !WillAutoJoin(t, m.opts.Self) || !m.opts.Rebuilt() || slices.ContainsFunc(t.Members, isDown) {
+	if t.Change != nil || !WillAutoJoin(t, m.opts.Self) || !m.opts.Node.Rebuilt() || slices.ContainsFunc(t.Members, isDown) {
 		return nil
 	}
 	p, err := NewPlan(t, []Change{{Kind: Join, Node: nameOf(t, m.opts.Self)}}, m.down)

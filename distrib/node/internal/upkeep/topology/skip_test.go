@@ -111,11 +111,11 @@ func TestFenceSurvivesRestart(t *testing.T) {
 	old, store := topologyOf(3), storetest.NewMem()
 	fenced := *old
 	fenced.Epoch, fenced.Fence = 3, 2
-	m, err := New(Options{Self: 1, Store: store})
+	m, err := New(Options{Self: 1, Node: readyNode{}, Store: store})
 	require.NoError(t, err)
 	require.NoError(t, m.Adopt(&fenced))
 
-	m, err = New(Options{Self: 1, Store: store.DropLastSync()})
+	m, err = New(Options{Self: 1, Node: readyNode{}, Store: store.DropLastSync()})
 	require.NoError(t, err)
 	require.NoError(t, m.Adopt(old))
 	_, err = m.Admit(2, old.Epoch)
@@ -294,7 +294,7 @@ func newPollEnv(t *testing.T, top *core.Topology) *pollEnv {
 	e := &pollEnv{top: top}
 	var err error
 	e.Rebalancer, err = New(Options{
-		Self: 1, Store: storetest.NewMem(),
+		Self: 1, Node: readyNode{}, Store: storetest.NewMem(),
 		Liveness: func(uint64) core.Liveness { return core.Down }, // matters only if the query fails
 		QueryStage: func(context.Context, core.Member, *api.StageRequest) (*api.StageResponse, error) {
 			if e.down {
@@ -355,7 +355,7 @@ func TestDriverAsksAgainBeforeEnd(t *testing.T) {
 	}
 	done := map[uint64]bool{1: true, 2: true}
 	m, err := New(Options{
-		Self: 4, Store: storetest.NewMem(), Liveness: func(uint64) core.Liveness { return core.Up },
+		Self: 4, Node: readyNode{}, Store: storetest.NewMem(), Liveness: func(uint64) core.Liveness { return core.Up },
 		QueryStage: func(_ context.Context, n core.Member, _ *api.StageRequest) (*api.StageResponse, error) {
 			return &api.StageResponse{Epoch: top.Epoch, OldestEpoch: top.Epoch, Change: plan.ID, Stage: string(core.StageCleanUp), Done: done[n.ID]}, nil
 		},

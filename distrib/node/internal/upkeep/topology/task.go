@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
@@ -147,7 +148,7 @@ func (m *Rebalancer) stageTask(ctx context.Context, p *placement) error {
 		err = m.forEachRange(ctx, t, m.verify)
 	}
 	involved := roles.required(c, self) || roles.sources[self]
-	if err == nil && c.Stage == core.StageVerify && involved && !m.opts.Rebuilt() {
+	if err == nil && c.Stage == core.StageVerify && involved && !m.opts.Node.Rebuilt() {
 		err = errors.New("node is still rebuilding its data and cannot serve reads")
 	}
 	if err != nil {
@@ -179,7 +180,7 @@ func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
 	if err := cmp.Or(failed, m.dropUnowned(ctx)); err != nil {
 		return err
 	}
-	return m.opts.PersistHandOff(c.StageEpoch)
+	return recovery.MarkHandOff(m.opts.Store, c.StageEpoch)
 }
 
 // deliverMisplacedHints delivers the hints for target whose keys do not belong on this node, and

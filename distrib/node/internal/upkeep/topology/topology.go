@@ -9,7 +9,7 @@
 //
 // Each node runs one Rebalancer, which does that node's share of the work:
 //
-//	r, err := topology.New(topology.Options{Self: 1, Meta: meta, ...})
+//	r, err := topology.New(topology.Options{Self: 1, Node: node, Meta: meta, ...})
 //	err = r.Adopt(t)          // call with every new topology
 //	go r.Run(ctx)             // runs until ctx is done
 //	view, release := r.View() // call for each operation
