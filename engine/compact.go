@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/lsm/dberr"
+	"github.com/cambiumdb/cambium/internal/lsm/lineage"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/scheduler"
 	"github.com/cambiumdb/cambium/sstable"
@@ -168,7 +169,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	env := f.compactionEnv(j.version)
 	j.backfill.protect(env)
-	db.recordLineage(env, lineage{}, plan.Inputs)
+	db.recordLineage(env, lineage.Lineage{}, plan.Inputs)
 	env.PrepopulateCache = f.cachePrepopulator(j.version, plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) {

@@ -92,6 +92,6 @@
 //   - Memory: memory_*.go, block_cache.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill*.go
 //   - Copies: image.go, checkpoint.go, backup*.go
-//   - Damage: damaged_*.go, check.go, verify*.go, repair*.go, lineage*.go
+//   - Damage: damaged_*.go, check.go, verify*.go, repair*.go
 //   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go
 package engine

@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/lineage"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/memory"
 	"github.com/cambiumdb/cambium/internal/lsm/pacing"
@@ -295,10 +296,10 @@ func (f *Family) writeL0Table(ctx context.Context, task *pacing.Task, ms ...*mem
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
 	var rangeDels rangedel.List
-	var l lineage
+	var l lineage.Lineage
 	for i, m := range ms {
-		l.firstSeq = cmp.Or(m.firstSeq, l.firstSeq) // ms is newest first, and replay can leave empty ones
-		l.flushedSeq = max(l.flushedSeq, m.lastSeq.Load())
+		l.FirstSeq = cmp.Or(m.firstSeq, l.FirstSeq) // ms is newest first, and replay can leave empty ones
+		l.FlushedSeq = max(l.FlushedSeq, m.lastSeq.Load())
 		its[i] = m.NewIterator()
 		rangeDels = append(rangeDels, m.RangeDels().List()...)
 	}

@@ -290,6 +290,6 @@ func (r *repairer) guessIngestSeqs() {
 	}
 	r.lastSeq = max(r.lastSeq, older)
 	for _, t := range r.tables { // a later repair must not take a new write for one that t has flushed
-		r.lastSeq = max(r.lastSeq, t.lineage.flushedSeq)
+		r.lastSeq = max(r.lastSeq, t.lineage.FlushedSeq)
 	}
 }

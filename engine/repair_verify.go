@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/lsm/filename"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/lineage"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/rangedel"
 	"github.com/cambiumdb/cambium/internal/lsm/tablecache"
@@ -27,7 +28,7 @@ type repairTable struct {
 	level         int
 	rank          uint64 // decides between entries with the same key and sequence number; higher wins
 	inTree        bool   // r.tree has the table
-	lineage       lineage
+	lineage       lineage.Lineage
 	noLineage     bool // the table may have had one, but its properties are unreadable
 	hasOperands   bool
 	foreign       bool // RocksDB has written the table with a merge operator
@@ -63,7 +64,7 @@ type tableContents struct {
 
 // take fills in t from the contents of its file.
 func (t *repairTable) take(c *tableContents) {
-	t.refs, t.damaged, t.lineage = c.refs, c.damage != nil, lineageOf(c.properties)
+	t.refs, t.damaged, t.lineage = c.refs, c.damage != nil, lineage.Of(c.properties)
 	t.noLineage, t.hasOperands = t.damaged && !t.inTree && c.properties.NumEntries == 0, c.hasOperands
 	if c.hasOperands && t.family.settings.merge == nil {
 		t.family.lacksOperator.Store(true)
@@ -75,7 +76,7 @@ func (t *repairTable) take(c *tableContents) {
 		// A flush during the replay of the WAL records neither time.
 		flushed := p.OldestKeyTime != 0 || (p.FileCreationTime == 0 && !oldRelease)
 		t.foreign, t.unknownInputs = true, !flushed
-		t.lineage.flushedSeq = t.LargestSeq // RocksDB's tables have no better record
+		t.lineage.FlushedSeq = t.LargestSeq // RocksDB's tables have no better record
 	}
 }
 

@@ -2,87 +2,82 @@ package engine
 
 import (
 	"cmp"
-	"encoding/binary"
+	"errors"
+	"io/fs"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
+	"github.com/cambiumdb/cambium/internal/lsm/filename"
+	"github.com/cambiumdb/cambium/internal/lsm/lineage"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// lineage lists the other files that may hold the same writes as a table.
-//
-// A repair without a manifest merges all files that it finds. Two copies of a put are harmless,
-// but a merge operand would be applied twice if one copy has been folded into another entry. The
-// tables of a family with a merge operator therefore store their lineage in a property.
-type lineage struct {
-	firstSeq   uint64   // the first write of a flush, or 0 for any other table
-	flushedSeq uint64   // the family's writes up to this sequence number are in tables
-	inputs     []uint64 // the tables that the compaction read, ascending
-	obsolete   []uint64 // the tables that were no longer live, but not yet deleted; ascending
-}
-
-// propertyLineage holds uvarints: firstSeq, flushedSeq, and then for each list its length and the
-// differences between its numbers.
-const propertyLineage = "cambium.lineage"
-
-func (l lineage) encode() string {
-	b := binary.AppendUvarint(binary.AppendUvarint(nil, l.firstSeq), l.flushedSeq)
-	for _, list := range [...][]uint64{l.inputs, l.obsolete} {
-		b = binary.AppendUvarint(b, uint64(len(list)))
-		last := uint64(0)
-		for _, num := range list {
-			b, last = binary.AppendUvarint(b, num-last), num
-		}
-	}
-	return string(b)
-}
-
-// lineageOf returns the lineage of a table, or the zero value if it has none.
-func lineageOf(p sstable.Properties) (l lineage) {
-	b := []byte(p.User[propertyLineage])
-	next := func() uint64 {
-		x, n := binary.Uvarint(b)
-		if n <= 0 {
-			n = len(b)
-		}
-		b = b[n:]
-		return x
-	}
-	l.firstSeq = next()
-	l.flushedSeq = next()
-	for _, list := range [...]*[]uint64{&l.inputs, &l.obsolete} {
-		last := uint64(0)
-		for n := next(); n > 0 && len(b) > 0; n-- {
-			last += next()
-			*list = append(*list, last)
-		}
-	}
-	return l
-}
-
 // recordLineage makes the tables that env writes store their lineage, if they can fold operands.
 // l has the sequence numbers of a flush, and inputs are the tables of a compaction.
-func (db *DB) recordLineage(env *compaction.Env, l lineage, inputs []compaction.Input) {
+func (db *DB) recordLineage(env *compaction.Env, l lineage.Lineage, inputs []compaction.Input) {
 	if env.Merger == nil {
 		return
 	}
 	db.mu.Lock()
-	l.flushedSeq = max(l.flushedSeq, db.flushedSeq)
+	l.FlushedSeq = max(l.FlushedSeq, db.flushedSeq)
 	db.mu.Unlock()
 	for _, in := range inputs {
 		for _, t := range in.Tables {
-			l.inputs = append(l.inputs, t.Num)
+			l.Inputs = append(l.Inputs, t.Num)
 		}
 	}
-	slices.Sort(l.inputs)
-	l.obsolete = db.obsolete.undeletedTables()
+	slices.Sort(l.Inputs)
+	l.Obsolete = db.obsolete.undeletedTables()
 	options := env.WriterOptions
 	env.WriterOptions = func(level int) sstable.WriterOptions {
 		o := options(level)
-		o.UserProperties = map[string]string{propertyLineage: l.encode()}
+		o.UserProperties = map[string]string{lineage.Property: l.Encode()}
 		return o
 	}
+}
+
+// maxInfoLogBytes limits the part of one of RocksDB's LOG files that a repair reads.
+const maxInfoLogBytes = 256 << 20
+
+// readLoggedLineages completes the lineages of RocksDB's tables from the events in its LOG files.
+func (r *repairer) readLoggedLineages() error {
+	history := lineage.NewHistory()
+	// A crash lets RocksDB reuse a file number, so later files take precedence.
+	old := slices.DeleteFunc(slices.Clone(r.dir.Names), func(name string) bool { return !strings.HasPrefix(name, "LOG.old.") })
+	for _, name := range append(old, filename.Base(filename.InfoLog, 0)) {
+		text, err := vfs.ReadFile(r.db.fs, filename.Join(r.db.dir, name), maxInfoLogBytes)
+		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		history.Read(string(text))
+	}
+	inputs := history.Inputs
+	// If an input was itself the output of a compaction, the inputs of that compaction are
+	// obsolete. Only the first table that descends from them lists them.
+	seen := map[uint64]bool{}
+	for _, t := range r.tables {
+		if !t.foreign {
+			continue
+		}
+		logged := false
+		t.lineage.Inputs, logged = inputs[t.Num]
+		t.unknownInputs = t.unknownInputs && !(logged && history.HasOpen)
+		var visit func(nums []uint64)
+		visit = func(nums []uint64) {
+			for _, num := range nums {
+				if !seen[num] {
+					seen[num] = true
+					t.lineage.Obsolete = append(t.lineage.Obsolete, inputs[num]...)
+					visit(inputs[num])
+				}
+			}
+		}
+		visit(t.lineage.Inputs)
+	}
+	return nil
 }
 
 // dropSupersededTables uses the lineages to leave only one copy of each write in r.tables. It keeps
@@ -97,7 +92,7 @@ func (r *repairer) dropSupersededTables(firstLogged uint64) {
 	present, obsolete, redundant := map[uint64]*repairTable{}, map[uint64]bool{}, map[uint64]bool{}
 	for _, t := range r.tables {
 		present[t.Num] = t
-		for _, num := range t.lineage.obsolete {
+		for _, num := range t.lineage.Obsolete {
 			obsolete[num] = true
 		}
 	}
@@ -105,7 +100,7 @@ func (r *repairer) dropSupersededTables(firstLogged uint64) {
 	newestFirst := slices.Backward(slices.Sorted(maps.Keys(present)))
 	inputsOfLater := map[uint64]bool{}
 	for _, num := range newestFirst {
-		inputs := present[num].lineage.inputs
+		inputs := present[num].lineage.Inputs
 		committed := present[num].inTree || inputsOfLater[num] || slices.ContainsFunc(inputs, gone)
 		for _, input := range inputs {
 			inputsOfLater[input], obsolete[input] = true, obsolete[input] || committed
@@ -113,7 +108,7 @@ func (r *repairer) dropSupersededTables(firstLogged uint64) {
 	}
 	flushed := r.flushPoints(nil)
 	for num, t := range present { // a second pass, since one output can show that its siblings are complete
-		redundant[num] = len(t.lineage.inputs) > 0 && !slices.ContainsFunc(t.lineage.inputs, gone)
+		redundant[num] = len(t.lineage.Inputs) > 0 && !slices.ContainsFunc(t.lineage.Inputs, gone)
 		if t.noLineage {
 			p := flushed[t.family]
 			unfinishedFlush := p.tableNum > 0 && t.SmallestSeq > p.seq && t.SmallestSeq >= firstLogged
@@ -140,12 +135,12 @@ func (r *repairer) dropRepeatedFlushes() {
 	laterStart, repeated := map[*Family]uint64{}, map[*repairTable]bool{}
 	for _, t := range newestFirst {
 		switch start := laterStart[t.family]; {
-		case t.lineage.firstSeq == 0:
-		case start != 0 && start <= t.lineage.flushedSeq && !t.inTree:
+		case t.lineage.FirstSeq == 0:
+		case start != 0 && start <= t.lineage.FlushedSeq && !t.inTree:
 			repeated[t] = true
 			r.setAside(t.name())
 		default:
-			laterStart[t.family] = t.lineage.firstSeq
+			laterStart[t.family] = t.lineage.FirstSeq
 		}
 	}
 	r.tables = slices.DeleteFunc(r.tables, func(t *repairTable) bool { return repeated[t] })
@@ -192,7 +187,7 @@ func (r *repairer) flushPoints(inWAL map[uint32]bool) map[*Family]flushPoint {
 	points := map[*Family]flushPoint{}
 	for _, t := range r.tables {
 		p := points[t.family]
-		p.seq = max(p.seq, t.lineage.flushedSeq)
+		p.seq = max(p.seq, t.lineage.FlushedSeq)
 		merges := t.family.settings.mergeText != "" || t.family.lacksOperator.Load()
 		zeroedSeqs := t.foreign && t.SmallestSeq == 0 && inWAL[t.family.meta.ID]
 		if (t.noLineage && merges) || zeroedSeqs {
