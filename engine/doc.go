@@ -82,7 +82,7 @@
 //   - Writes: write.go, batch*.go, open_range.go, commit.go, memtables.go, wal_error.go
 //   - Backpressure: stall.go
 //   - Point reads: read_state.go, get.go, multiget.go, lookup.go, value.go, entity.go, explain.go
-//   - Scans: iter*.go, tombstone_span_cache.go
+//   - Scans: iter*.go
 //   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
 //   - Timers and pacing: maintenance.go, load.go
 //   - Background work: flush.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go

@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/manifest"
 	"github.com/cambiumdb/cambium/internal/lsm/optionsfile"
+	"github.com/cambiumdb/cambium/internal/lsm/spancache"
 )
 
 // DefaultFamily is the name of the column family that every database has. The data methods of DB
@@ -38,7 +39,7 @@ type Family struct {
 	reservations *compaction.Reservations
 	survey       familySurvey
 	garbage      atomic.Pointer[compaction.Garbage] // from the latest survey
-	spanCache    tombstoneSpanCache
+	spanCache    spancache.Cache
 	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
 
 	lastFileBytes     atomic.Int64        // see compaction.LastFileBytes

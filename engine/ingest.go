@@ -141,7 +141,7 @@ func (f *Family) ingest(tables []*externalTable) error {
 	if err := db.install(familyEdits{f.ingestEdit(tables, places)}, func() { db.ingestedSeq = last }); err != nil {
 		return errors.Join(err, db.rollBackEdit())
 	}
-	f.spanCache.clear() // spans cached from now on are checked against ingestedSeq
+	f.spanCache.Clear() // spans cached from now on are checked against ingestedSeq
 	db.publishIngest(last)
 	for _, e := range tables {
 		db.writeStats.addUser(e.userBytes)

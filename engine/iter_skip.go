@@ -7,6 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/base/invariants"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
 	"github.com/cambiumdb/cambium/internal/lsm/iterator"
+	"github.com/cambiumdb/cambium/internal/lsm/spancache"
 )
 
 // How an iterator passes the entries that it does not return.
@@ -19,7 +20,7 @@ import (
 //  2. Past a range tombstone, in every sorted run that is older than the tombstone's run. For any
 //     one key, those runs hold only older entries. The tombstone's own run is included if it has no
 //     newer entry in the range.
-//  3. Past a span in which an earlier scan found no live key (tombstoneSpanCache). This covers
+//  3. Past a span in which an earlier scan found no live key (spancache.Cache). This covers
 //     point tombstones and expired values, which have to be read once.
 
 // onKey reports whether the merged iterator is on an entry of the current key.
@@ -110,10 +111,10 @@ func (it *Iterator) copyEntry() ikey.Trailer {
 // skipRun tracks the consecutive dead keys that an iterator has stepped over. A key is dead if it
 // is deleted, has expired or has no visible entry.
 type skipRun struct {
-	first, last []byte     // the first and the last dead key, in the direction of travel
-	deadKeys    int        // number of dead keys stepped over
-	skipped     *emptySpan // cached span jumped over, or nil; a second jump starts a new run
-	filtered    bool       // the current key lacks the iterator's prefix, but may be live for others
+	first, last []byte          // the first and the last dead key, in the direction of travel
+	deadKeys    int             // number of dead keys stepped over
+	skipped     *spancache.Span // cached span jumped over, or nil; a second jump starts a new run
+	filtered    bool            // the current key lacks the iterator's prefix, but may be live for others
 }
 
 func (w *skipRun) reset() { w.deadKeys, w.skipped, w.filtered = 0, nil, false }
@@ -145,7 +146,7 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 		if invariants.Enabled {
 			it.checkEmptySpan(s)
 		}
-		return it.skipRange(0, s.lower, s.upper, forward)
+		return it.skipRange(0, s.Lower, s.Upper, forward)
 	}
 	for i := range it.rangeDels {
 		c := &it.rangeDels[i]
@@ -168,21 +169,21 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 
 // findEmptySpan returns a cached span around the current key that is empty for this iterator, or
 // nil. If the iterator sees writes of a transaction, the span is in that transaction's cache.
-func (it *Iterator) findEmptySpan() *emptySpan {
+func (it *Iterator) findEmptySpan() *spancache.Span {
 	epoch := it.readState.cacheEpoch
-	shared := it.family.spanCache.find(it.key, epoch, it.readSeq, it.now)
+	shared := it.family.spanCache.Find(it.key, epoch, it.readSeq, it.now)
 	if it.own == nil {
 		return shared
 	}
-	if s := it.own.spanCache.find(it.key, epoch, it.ownSeq, it.now); s != nil {
+	if s := it.own.spanCache.Find(it.key, epoch, it.ownSeq, it.now); s != nil {
 		return s
 	}
-	if shared == nil || it.own.hasPutSince(shared.lower, shared.upper, 0, it.minSpanKeys()) {
+	if shared == nil || it.own.hasPutSince(shared.Lower, shared.Upper, 0, it.minSpanKeys()) {
 		return nil
 	}
-	s := &emptySpan{order: it.order, lower: shared.lower, upper: shared.upper, epoch: epoch, seq: it.ownSeq, now: shared.now}
-	s.validated.Store(true)
-	it.own.spanCache.insert(s, nil)
+	s := &spancache.Span{Order: it.order, Lower: shared.Lower, Upper: shared.Upper, Epoch: epoch, Seq: it.ownSeq, Now: shared.Now}
+	s.Validated.Store(true)
+	it.own.spanCache.Insert(s, nil)
 	return s
 }
 
@@ -218,38 +219,74 @@ func (it *Iterator) endSkipRun() {
 	if it.order.Compare(lo, hi) > 0 {
 		lo, hi = hi, lo
 	}
-	s := &emptySpan{order: it.order, lower: bytes.Clone(lo), upper: it.order.Successor(hi), epoch: it.readState.cacheEpoch, seq: it.newestSeq(), now: it.now}
-	if s.upper == nil {
-		s.upper = bytes.Clone(hi)
+	s := &spancache.Span{Order: it.order, Lower: bytes.Clone(lo), Upper: it.order.Successor(hi), Epoch: it.readState.cacheEpoch, Seq: it.newestSeq(), Now: it.now}
+	if s.Upper == nil {
+		s.Upper = bytes.Clone(hi)
 	}
-	if w.skipped != nil && w.skipped.contains(lo) {
-		s.lower = w.skipped.lower
+	if w.skipped != nil && w.skipped.Contains(lo) {
+		s.Lower = w.skipped.Lower
 	}
-	if w.skipped != nil && w.skipped.contains(hi) {
-		s.upper = w.skipped.upper
+	if w.skipped != nil && w.skipped.Contains(hi) {
+		s.Upper = w.skipped.Upper
 	}
 	limit := validationFactor * min(w.deadKeys, 1<<24)
 	if it.own != nil {
-		it.own.spanCache.add(s, w.skipped, limit, it.own.hasPutSince)
+		it.own.spanCache.Add(s, w.skipped, limit, it.own.hasPutSince)
 	} else {
-		it.family.spanCache.add(s, w.skipped, limit, it.family.hasPutSince)
+		it.family.spanCache.Add(s, w.skipped, limit, it.family.hasPutSince)
 	}
 }
 
 // checkEmptySpan panics if s contains a live key. Only builds with invariant checks call it.
-func (it *Iterator) checkEmptySpan(s *emptySpan) {
+func (it *Iterator) checkEmptySpan(s *spancache.Span) {
 	check := Iterator{db: it.db, family: it.family, order: it.order, readState: it.readState, readSeq: it.readSeq, now: it.now, keysOnly: true}
 	check.own, check.ownSeq = it.own, it.ownSeq
 	check.merged = iterator.NewMerging(it.order, check.openRuns()...)
 	defer check.merged.Close()
-	check.merged.SeekGE(ikey.Seek(s.lower, ikey.MaxSeq))
-	for check.merged.Valid() && s.contains(check.merged.Key().User) {
+	check.merged.SeekGE(ikey.Seek(s.Lower, ikey.MaxSeq))
+	for check.merged.Valid() && s.Contains(check.merged.Key().User) {
 		check.key = append(check.key[:0], check.merged.Key().User...)
 		if check.skipNewerVersions() {
 			live, _ := check.loadEntry(check.merged.Key(), check.merged.Value())
 			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d",
-				check.key, it.readSeq, s.lower, s.upper, s.seq)
+				check.key, it.readSeq, s.Lower, s.Upper, s.Seq)
 			check.leaveKey()
 		}
 	}
+}
+
+// hasPutSince reports whether a put or an ingest may have given a value to a key in [lower, upper)
+// after readSeq. It errs toward true. It does not search tables, and returns true if a flush or an
+// ingest has happened since readSeq, or if a memtable has more than limit entries in the range.
+func (f *Family) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
+	rs, maxTableSeq, err := f.loadMemtables()
+	if err != nil {
+		return true
+	}
+	defer rs.unref()
+	if maxTableSeq > readSeq || rs.mem.hasPutSince(lower, upper, readSeq, limit) {
+		return true
+	}
+	for _, m := range rs.immutable {
+		if m.lastSeq.Load() > readSeq && m.hasPutSince(lower, upper, readSeq, limit) {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *memTable) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
+	it := m.NewIterator()
+	defer it.Close()
+	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && m.family.meta.Order.Compare(it.Key().User, upper) < 0; limit-- {
+		switch k := it.Key(); {
+		case limit == 0, k.Seq() > readSeq && k.Kind() != ikey.KindDelete:
+			return true
+		case k.Seq() > readSeq:
+			ok = it.Next()
+		default: // the key's remaining versions are older still
+			ok = it.SeekGE(ikey.Key{User: k.User})
+		}
+	}
+	return false
 }

@@ -118,13 +118,13 @@ func (db skipDB) snapshot() *Snapshot {
 func (db skipDB) requireCheapScans(snap *Snapshot, want ...string) {
 	db.t.Helper()
 	for _, backward := range []bool{false, true} {
-		db.defaultFamily.spanCache.clear()
+		db.defaultFamily.spanCache.Clear()
 		got, moves, err := countedScan(db.DB, snap, backward, 0)
 		require.NoError(db.t, err)
 		require.Equal(db.t, want, got)
 		require.Less(db.t, moves, 120, "backward: %v", backward)
 		for failAt := 1; failAt <= moves; failAt++ {
-			db.defaultFamily.spanCache.clear()
+			db.defaultFamily.spanCache.Clear()
 			got, made, err := countedScan(db.DB, snap, backward, failAt)
 			require.Subset(db.t, want, got)
 			require.Equal(db.t, made >= failAt, errors.Is(err, errMove), "move %d, backward: %v", failAt, backward)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/lsm/batch"
 	"github.com/cambiumdb/cambium/internal/lsm/ikey"
+	"github.com/cambiumdb/cambium/internal/lsm/spancache"
 	"github.com/cambiumdb/cambium/memtable"
 )
 
@@ -24,9 +25,9 @@ import (
 type memTable struct {
 	*memtable.Memtable
 	family    *Family
-	spanCache *tombstoneSpanCache // the family's, unless the memtable is a transaction's
-	privateID uint64              // unique among the memtables of transactions, and 0 for any other
-	lastSeq   atomic.Uint64       // no entry is newer, apart from those of a batch that is being added
+	spanCache *spancache.Cache // the family's, unless the memtable is a transaction's
+	privateID uint64           // unique among the memtables of transactions, and 0 for any other
+	lastSeq   atomic.Uint64    // no entry is newer, apart from those of a batch that is being added
 
 	samples memtableSamples
 
@@ -51,7 +52,7 @@ func (f *Family) newMemTable(expected int64) *memTable {
 // newPrivateMemTable returns an empty memtable for the writes of one transaction.
 func (f *Family) newPrivateMemTable() *memTable {
 	o := memtable.Options{Order: f.meta.Order, SmallPages: true}
-	return &memTable{Memtable: memtable.New(o), family: f, spanCache: new(tombstoneSpanCache), privateID: f.db.lastPrivateID.Add(1)}
+	return &memTable{Memtable: memtable.New(o), family: f, spanCache: new(spancache.Cache), privateID: f.db.lastPrivateID.Add(1)}
 }
 
 // add inserts one operation of a batch.
@@ -68,7 +69,7 @@ func (m *memTable) add(op batch.Op, seq uint64) {
 		m.hasOperands = true
 	}
 	if op.Kind != ikey.KindDelete {
-		m.spanCache.invalidate(op.Key)
+		m.spanCache.Invalidate(op.Key)
 	}
 	m.samples.observe(op, seq)
 }

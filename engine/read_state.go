@@ -244,3 +244,13 @@ func (f *Family) replaceReadState(rs *readState) {
 		old.unref()
 	}
 }
+
+// invalidateReadCaches must accompany an edit that changes keys at old sequence numbers, as
+// backfills and repairs do. Earlier readers can still cache spans and merge results, so it starts a
+// new epoch. The caller must hold db.mu, and then install the read states.
+func (db *DB) invalidateReadCaches() {
+	db.cacheEpoch++
+	for _, f := range db.families.all() {
+		f.spanCache.Clear()
+	}
+}

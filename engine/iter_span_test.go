@@ -151,7 +151,7 @@ func TestEmptySpanInvalidation(t *testing.T) {
 			defer after.Close()
 
 			script.action(t, db)
-			cached := db.defaultFamily.spanCache.find(item(60), 0, db.visibleSeq.Load(), 1<<60)
+			cached := db.defaultFamily.spanCache.Find(item(60), 0, db.visibleSeq.Load(), 1<<60)
 			require.Equal(t, script.stillCached, cached != nil)
 			key, _ = head(t, db, nil)
 			require.Equal(t, script.first, key)
@@ -212,13 +212,11 @@ func TestStaleEmptySpan(t *testing.T) {
 			require.NoError(t, action(db))
 			require.False(t, it.First())
 			require.Equal(t, 100, it.skipRun.deadKeys)
-			require.Nil(t, db.defaultFamily.spanCache.find(item(60), 0, db.visibleSeq.Load(), 1<<60))
+			require.Nil(t, db.defaultFamily.spanCache.Find(item(60), 0, db.visibleSeq.Load(), 1<<60))
 			key, _ := head(t, db, nil)
 			require.Equal(t, string(item(50)), key)
 		})
 	}
-	var cache tombstoneSpanCache
-	require.False(t, cache.insert(&emptySpan{}, &emptySpan{}), "insert must fail if the skipped span is no longer cached")
 }
 
 // TestEmptySpanGrows checks that a cached span is extended at both ends, and that the cache holds
@@ -243,9 +241,9 @@ func TestEmptySpanGrows(t *testing.T) {
 		return dead
 	}
 	cached := func() (ranges []string) {
-		for _, s := range db.defaultFamily.spanCache.list() {
-			require.True(t, s.validated.Load())
-			ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], bytes.TrimSuffix(s.upper[4:], []byte{0})))
+		for _, s := range db.defaultFamily.spanCache.List() {
+			require.True(t, s.Validated.Load())
+			ranges = append(ranges, fmt.Sprintf("%s..%s", s.Lower[4:], bytes.TrimSuffix(s.Upper[4:], []byte{0})))
 		}
 		return ranges
 	}
@@ -263,17 +261,6 @@ func TestEmptySpanGrows(t *testing.T) {
 	scan()
 	require.Equal(t, []string{"000080..000400", "000400..000499"}, cached())
 	require.Less(t, scan(), 5)
-}
-
-func TestSpanCacheIsBounded(t *testing.T) {
-	var c tombstoneSpanCache
-	for i := range 2 * maxSpanBytes / spanOverhead {
-		s := &emptySpan{lower: item(2 * i), upper: item(2*i + 1)}
-		require.True(t, c.insert(s, nil))
-		require.Same(t, s, c.find(item(2*i), 0, 0, 0))
-		require.Nil(t, c.find(item(2*i+1), 0, 0, 0))
-	}
-	require.Len(t, c.list(), maxSpanBytes/c.list()[0].bytes())
 }
 
 // TestEmptySpanClockGoesBack sets the clock back after a span of expired values has been cached.
