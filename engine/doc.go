@@ -74,24 +74,24 @@
 //
 // The parts that need little of a DB are packages in internal/lsm, which ARCHITECTURE.md lists.
 //
-//   - The handle and its settings: db.go, options.go, errors.go, events.go, callbacks.go, fs.go
+//   - The handle and its settings: db.go, options.go, errors.go, events.go, fs.go
 //   - Opening: open.go, open_read_only.go, open_tables.go
 //   - Recovery: recover*.go, close_record.go, dropped_tail.go
-//   - RocksDB's databases: features.go, other_dirs.go, foreign_writes.go
+//   - RocksDB's databases: features.go, foreign_writes.go
 //   - Column families: family*.go, options_file.go
-//   - Writes: write.go, batch*.go, open_range.go, commit.go, memtables.go, wal_error.go
+//   - Writes: write.go, batch.go, open_range.go, commit.go, memtables.go, wal_error.go
 //   - Backpressure: stall.go
-//   - Point reads: read_state.go, get.go, multiget.go, lookup.go, value.go, entity.go, explain.go
+//   - Point reads: read_state.go, get.go, lookup.go, value.go, explain.go
 //   - Scans: iter*.go
-//   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
-//   - Timers and pacing: maintenance.go, load.go
-//   - Background work: flush.go, compact*.go, catch_up.go, small_files.go, reclaim.go, purge.go
+//   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge.go
+//   - Timers and pacing: maintenance.go
+//   - Background work: flush.go, compact*.go, catch_up.go, reclaim.go, purge.go
 //   - The full disk: full_disk.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_map.go
-//   - The size of the WAL: wal_space.go, memtable_garbage.go
-//   - Memory: memory_*.go, block_cache.go
-//   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill*.go
-//   - Copies: image.go, checkpoint.go, backup*.go
+//   - The size of the WAL: wal_space.go
+//   - Memory: memory.go
+//   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill.go
+//   - Copies: image.go, checkpoint.go, backup.go
 //   - Damage: damaged_*.go, check.go, verify*.go, repair*.go
-//   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go
+//   - Statistics: metrics*.go, write_stats.go
 package engine

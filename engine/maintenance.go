@@ -1,5 +1,14 @@
 package engine
 
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/lsm/memory"
+	"github.com/cambiumdb/cambium/internal/lsm/pacing"
+)
+
 const (
 	// idleTicks is the number of ticks without a write after which the database is idle.
 	idleTicks = 3
@@ -55,4 +64,117 @@ func (db *DB) hasRoomForImmutable() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	return len(db.immutable) < db.budget.maxImmutable
+}
+
+// Background work competes with reads and writes for CPU and disk. While the database is busy, a
+// pacer limits a flush to a duty cycle that is just high enough to keep up with the writes. The
+// flush takes longer but adds less to tail latency. Options.PaceCompactions does the same for
+// compactions.
+
+// pacedWarmUpPause is the sstable.WarmUpLimiter.PauseFactor with Options.PaceCompactions.
+const pacedWarmUpPause = 49
+
+// loadMonitor samples the application's reads and writes, and derives from them how fast background
+// work should run.
+type loadMonitor struct {
+	db         *DB
+	limiter    *pacing.RateLimiter // also holds the last sample
+	lastGets   atomic.Int64        // readCounters.gets at the last sample
+	recentGets atomic.Bool         // gets grew between the last two samples
+}
+
+// sample measures the load and updates the rate limiter, at most once per pacing.SampleInterval.
+func (m *loadMonitor) sample() {
+	db := m.db
+	now := time.Now()
+	if !m.limiter.SampleDue(now) {
+		return
+	}
+	states, err := db.loadReadStates()
+	if err != nil {
+		return // the database is closing
+	}
+	defer states.unref()
+	backlog := 0.0
+	for _, rs := range states {
+		policy := rs.family.settings.compaction
+		limits := policy.runLimits()
+		backlog = max(backlog, pacing.Fraction(float64(limits.Count(rs.version)), float64(limits.Slow)/3, float64(limits.Slow)))
+		if policy == Leveled {
+			backlog = max(backlog, pacing.Fraction(float64(rs.debt()), 0, pacing.DebtSlow*float64(db.budget.flushBytes())))
+		}
+	}
+	gets := db.reads.gets.Load()
+	recentGets := m.lastGets.Swap(gets) != gets
+	m.recentGets.Store(recentGets)
+	read := recentGets || db.openIterators.Load() > 0
+	user, compacted := db.writeStats.compactionCost()
+	m.limiter.Sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
+}
+
+// hasBulkWrites reports whether writes arrive at a quarter or more of the rate at which compactions
+// drain L0. It returns false if the compaction debt already delays them.
+func (m *loadMonitor) hasBulkWrites() bool {
+	writes, backlog, _ := m.limiter.LastLoad()
+	if writes < pacing.IdleWriteRate || backlog >= 1 {
+		return false
+	}
+	return 4*writes >= m.db.throughput.DrainRate()
+}
+
+// flushDutyCycle returns the duty cycle of the running flush. It is 1 if the database is idle, a
+// caller is waiting for the flush, or writes are waiting for the memory pool.
+func (m *loadMonitor) flushDutyCycle() float64 {
+	db := m.db
+	m.sample()
+	writes, _, busy := m.limiter.LastLoad()
+	if !busy || db.scheduler.State().UrgentFlushes > 0 || db.pool.Exceeds(memory.StopThreshold) {
+		return 1
+	}
+	groups := db.loadMemtableGroups()
+	if groups == nil {
+		return 1 // the database is closing
+	}
+	p := db.stall.writeController(groups)
+	return pacing.DutyCycle(writes, p.FlushRate, p.MemtableBacklog)
+}
+
+// compactionDutyCycle returns the duty cycle of a compaction. It is 0.5 while a flush is the
+// bottleneck for writes. Otherwise it is 1, unless Options.PaceCompactions is set. Compactions are
+// unpaced by default because, in a program that mostly runs the engine, reads gain more from fewer
+// sorted runs than they lose to the compaction.
+func (m *loadMonitor) compactionDutyCycle() float64 {
+	db := m.db
+	groups := db.loadMemtableGroups()
+	if groups == nil {
+		return 1 // the database is closing
+	}
+	if len(groups) == 1 && !db.opts.PaceCompactions {
+		return 1 // no flush is running, so the state of the column families does not matter
+	}
+	p := db.stall.writeController(groups)
+	if p.FlushRemaining > 0 && p.MemtableBacklog >= max(0.5, p.RunBacklog, p.DebtBacklog) {
+		return 0.5
+	}
+	if writes, backlog, busy := m.limiter.LastLoad(); busy && db.opts.PaceCompactions {
+		return pacing.DutyCycle(writes, p.DrainRate, backlog)
+	}
+	return 1
+}
+
+// verifyShare returns the fraction of Options.VerifyRate that Verify may use now.
+func (m *loadMonitor) verifyShare() float64 {
+	if !m.db.opts.PaceCompactions {
+		return 1
+	}
+	m.sample()
+	if _, _, busy := m.limiter.LastLoad(); busy {
+		return pacing.MinDutyCycle
+	}
+	return 1
+}
+
+// newCompactionLimiter returns the limiter of the compaction that task tracks.
+func (m *loadMonitor) newCompactionLimiter(plan *compaction.Plan, task *pacing.Task) compaction.Limiter {
+	return m.limiter.ForCompaction(plan, pacing.NewPacer(task, m.compactionDutyCycle), m.sample)
 }
