@@ -88,10 +88,10 @@ func TestLinkedHeadingsExist(t *testing.T) {
 	}
 }
 
-// TestDocumentLength limits the words on the hand-written pages. It exempts the pages that tests
-// generate, and the results of measurements.
+// TestDocumentLength limits the words on the hand-written pages. It exempts only the pages that a
+// program generates from help texts or from measurements.
 func TestDocumentLength(t *testing.T) {
-	generated := regexp.MustCompile(`docs/(results/|cluster/consistency\.md|reference/(config|metrics|kvnode|kvctl|kvbench)\.md)`)
+	generated := regexp.MustCompile(`docs/(results/(benchmarks|endurance|redis)|reference/(config|metrics|kvnode|kvctl|kvbench))\.md`)
 	texts, total, firstPath := documents(t), 0, 0
 	for name, text := range texts {
 		if !generated.MatchString(filepath.ToSlash(name)) {
