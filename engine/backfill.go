@@ -210,7 +210,7 @@ func (b *backfill) clearKeys(ctx context.Context, run *backfillRun) error {
 		return err
 	}
 	return b.retry(ctx, func() (bool, error) {
-		err := b.db.flush(ctx, true)
+		err := b.db.flush(ctx)
 		if err == nil {
 			err = run.family.compactOrPurge(ctx, dead[0], dead[len(dead)-1])
 		}

@@ -30,7 +30,7 @@ func TestCompareAndSwapDuringFlush(t *testing.T) {
 		b.DeleteRange(fmt.Appendf(nil, "t%05d", i), fmt.Appendf(nil, "t%05d", i+3))
 	}
 	require.NoError(t, db.Apply(b, nil))
-	defer db.scheduler.RequestFlush(true)()
+	defer db.scheduler.RequestFlush()()
 	<-started
 
 	db.queue.stageMu.Lock()

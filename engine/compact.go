@@ -381,7 +381,7 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 // waitBackground blocks until no background work is running or due.
 func (db *DB) waitBackground(ctx context.Context) error {
 	defer context.AfterFunc(ctx, db.scheduler.Wake)()
-	defer db.scheduler.RequestFlush(true)()
+	defer db.scheduler.RequestFlush()()
 	defer db.disk.Measure(0, true)
 	db.mu.Lock()
 	defer db.mu.Unlock()

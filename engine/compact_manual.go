@@ -80,7 +80,7 @@ func (f *Family) compact(ctx context.Context, lo, hi []byte, flush bool) error {
 	defer context.AfterFunc(f.ctx, cancel)()
 	var err error
 	if flush {
-		err = f.db.flush(work, true)
+		err = f.db.flush(work)
 	}
 	if err == nil {
 		if err = f.compactOrPurge(work, lo, hi); err != nil {

@@ -27,11 +27,10 @@ import (
 //
 // Flush is not needed for durability. To make earlier unsynced writes durable, Sync is cheaper. If
 // Flush returns an I/O error, the database keeps retrying in the background.
-func (db *DB) Flush() error { return db.flush(context.Background(), true) }
+func (db *DB) Flush() error { return db.flush(context.Background()) }
 
-// flush implements Flush. If urgent is true, the flush is not paced. If ctx is done first, flush
-// stops waiting and returns ctx.Err().
-func (db *DB) flush(ctx context.Context, urgent bool) error {
+// flush implements Flush. If ctx is done first, it stops waiting and returns ctx.Err().
+func (db *DB) flush(ctx context.Context) error {
 	if db.readOnly {
 		return db.readOnlyError("flush")
 	}
@@ -40,7 +39,7 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, db.scheduler.Wake)()
-	return db.waitFlushed(upTo, urgent, ctx.Err)
+	return db.waitFlushed(upTo, ctx.Err)
 }
 
 // rotateForFlush makes the memtables of all writes so far immutable.
@@ -99,9 +98,9 @@ func lockContext(ctx context.Context, mu *sync.Mutex) error {
 // waitFlushed blocks until the immutable memtables up to sequence number upTo are flushed. It
 // returns early if the database is closed, a flush fails, or stop returns an error. It calls stop
 // each time db.changed is signaled.
-func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
+func (db *DB) waitFlushed(upTo uint64, stop func() error) error {
 	earlier := db.scheduler.State().FlushAttempts
-	defer db.scheduler.RequestFlush(urgent)()
+	defer db.scheduler.RequestFlush()()
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for len(db.immutable) > 0 && db.immutable[len(db.immutable)-1].lastSeq <= upTo {

@@ -68,7 +68,7 @@ func (k *spaceKeeper) FreeWAL(minBytes int64) {
 	switch { // the flusher and the WAL's error handler report any error
 	case groups.bytes() < minBytes:
 	case db.scheduler.State().FlushErr == nil:
-		_ = db.flush(db.ctx, true)
+		_ = db.flush(db.ctx)
 	case db.hasRoomForImmutable():
 		_, _ = db.rotateForFlush(db.ctx) // a rejected put must not wait for the next attempt
 	}

@@ -258,7 +258,7 @@ func (f *Family) flushOverlap(tables []*externalTable) error {
 	db.stall.begin(stallIngest)
 	defer db.stall.end()
 	if !db.hasRoomForImmutable() {
-		if err := db.waitFlushed(db.queue.lastSeq, true, db.walErrors.cause); err != nil {
+		if err := db.waitFlushed(db.queue.lastSeq, db.walErrors.cause); err != nil {
 			return err
 		}
 	}
@@ -267,7 +267,7 @@ func (f *Family) flushOverlap(tables []*externalTable) error {
 			return err
 		}
 	}
-	return db.waitFlushed(db.queue.lastSeq, true, db.walErrors.cause)
+	return db.waitFlushed(db.queue.lastSeq, db.walErrors.cause)
 }
 
 // memtablesOverlap reports whether any memtable has an entry or a range tombstone within the bounds

@@ -128,7 +128,7 @@ func (m *loadMonitor) flushDutyCycle() float64 {
 	db := m.db
 	m.sample()
 	writes, _, busy := m.limiter.LastLoad()
-	if !busy || db.scheduler.State().UrgentFlushes > 0 || db.pool.Exceeds(memory.StopThreshold) {
+	if !busy || db.scheduler.State().FlushWaiters > 0 || db.pool.Exceeds(memory.StopThreshold) {
 		return 1
 	}
 	groups := db.loadMemtableGroups()

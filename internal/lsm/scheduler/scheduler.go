@@ -68,8 +68,7 @@ type State struct {
 	Flushing      bool
 	FlushAttempts int // started so far
 	LastAttempt   int // the one that has set FlushErr
-	flushWaiters  int // callers that want all immutable memtables flushed
-	UrgentFlushes int // those flushWaiters that also want pacing disabled
+	FlushWaiters  int // callers that want all immutable memtables flushed
 	Compacting    int // workers busy with compactions
 	manualWorkers int // those of them that help a manual job
 	manual        int // running manual compactions
@@ -195,7 +194,7 @@ func (s *Scheduler) hasFreeWorker() bool {
 
 // BeginPick starts a search for a compaction. The caller must hold the mutex.
 func (s *Scheduler) BeginPick() *Pick {
-	s.state.LastPick = Pick{Round: s.state.Picks, LastErr: s.state.CompactErr, MayPostpone: s.state.flushWaiters == 0 && s.state.CompactErr == nil}
+	s.state.LastPick = Pick{Round: s.state.Picks, LastErr: s.state.CompactErr, MayPostpone: s.state.FlushWaiters == 0 && s.state.CompactErr == nil}
 	return &s.state.LastPick
 }
 
@@ -321,7 +320,7 @@ func (s *Scheduler) DrainCompactions(ctx context.Context) (resume func()) {
 
 // flushDue reports whether a flush should run. The caller must hold the mutex.
 func (s *Scheduler) flushDue() bool {
-	return s.ctx.Err() == nil && s.source.FlushDue(s.state.flushWaiters > 0 || s.state.FlushErr != nil)
+	return s.ctx.Err() == nil && s.source.FlushDue(s.state.FlushWaiters > 0 || s.state.FlushErr != nil)
 }
 
 // flushLoop flushes for as long as a flush is due. At most one flushLoop runs at a time.
@@ -377,19 +376,11 @@ func (s *Scheduler) ClaimFlusher() (release func()) {
 }
 
 // RequestFlush makes the flusher write out all immutable memtables, without waiting for a full set
-// of them, until the caller calls done. If urgent is true, it also disables pacing.
-func (s *Scheduler) RequestFlush(urgent bool) (done func()) {
-	add := func(n int) {
-		s.mu.Lock()
-		s.state.flushWaiters += n
-		if urgent {
-			s.state.UrgentFlushes += n
-		}
-		s.mu.Unlock()
-	}
-	add(1)
+// of them, until the caller calls done.
+func (s *Scheduler) RequestFlush() (done func()) {
+	s.Update(func() { s.state.FlushWaiters++ })
 	s.Schedule()
-	return func() { add(-1) }
+	return func() { s.Update(func() { s.state.FlushWaiters-- }) }
 }
 
 // purgeState schedules purges, which reclaim space when compactions do not fit on the disk. A purge

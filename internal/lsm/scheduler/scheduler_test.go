@@ -68,7 +68,7 @@ func TestDividesWorkers(t *testing.T) {
 
 func TestRetries(t *testing.T) {
 	withScheduler(t, nil, func(t *testing.T, s *Scheduler, w *fakeWork) {
-		done := s.RequestFlush(false)
+		done := s.RequestFlush()
 		w.finish(errInjected)
 		done()
 		w.finish(errInjected) // the retry needs no request
