@@ -27,6 +27,12 @@ linters:
     rules:
       - linters: [forbidigo]
         path: _test\.go$|^distrib/internal/base/dial/
+      # The helpers of a test often get one value, or have a signature that a table dictates.
+      - linters: [unparam]
+        path: _test\.go$
+      # A row of a Markdown table in a raw string cannot be wrapped.
+      - linters: [lll]
+        source: '^\| '
 issues:
   max-issues-per-linter: 0
   max-same-issues: 0

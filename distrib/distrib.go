@@ -21,9 +21,10 @@ import (
 const (
 	// MaxKeyBytes is the maximum length of a key. See Namespace for keys in a namespace.
 	MaxKeyBytes = 1 << 10
-	// MaxWatchKeys and MaxWatchBytes limit the number of keys under a watched prefix, and the size
-	// of those keys and their values.
-	MaxWatchKeys, MaxWatchBytes = 1000, 16 << 20
+	// MaxWatchKeys limits the number of keys under a watched prefix.
+	MaxWatchKeys = 1000
+	// MaxWatchBytes limits the size of those keys and their values.
+	MaxWatchBytes = 16 << 20
 	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes = 10 << 20
 

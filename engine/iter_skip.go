@@ -219,7 +219,10 @@ func (it *Iterator) endSkipRun() {
 	if it.order.Compare(lo, hi) > 0 {
 		lo, hi = hi, lo
 	}
-	s := &spancache.Span{Order: it.order, Lower: bytes.Clone(lo), Upper: it.order.Successor(hi), Epoch: it.readState.cacheEpoch, Seq: it.newestSeq(), Now: it.now}
+	s := &spancache.Span{
+		Order: it.order, Lower: bytes.Clone(lo), Upper: it.order.Successor(hi),
+		Epoch: it.readState.cacheEpoch, Seq: it.newestSeq(), Now: it.now,
+	}
 	if s.Upper == nil {
 		s.Upper = bytes.Clone(hi)
 	}

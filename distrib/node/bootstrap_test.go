@@ -16,9 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
-// etcdMemberFile is the stored name of the file that marks a directory as an etcd member.
-const etcdMemberFile = "member.json"
-
 // longTimeout is long enough for a busy machine.
 const longTimeout = 30 * time.Second
 

@@ -79,13 +79,13 @@ func (s clusterServer) DropNamespace(ctx context.Context, r *api.DropNamespaceRe
 }
 
 // awaitPropagation waits until every reachable node has the topology of v. Otherwise the first
-// request for a new namespace could fail on a node that does not know it yet. It returns the names
-// of the nodes that have not confirmed the topology.
-func (n *Node) awaitPropagation(ctx context.Context, v *server.View) (unconfirmed []string) {
-	return n.awaitNodes(ctx, v, v.Others(n.server.Self().ID))
+// request for a new namespace could fail on a node that does not know it yet.
+func (n *Node) awaitPropagation(ctx context.Context, v *server.View) {
+	n.awaitNodes(ctx, v, v.Others(n.server.Self().ID))
 }
 
-// awaitNodes is like awaitPropagation for some of the other nodes.
+// awaitNodes is like awaitPropagation for some of the other nodes. It returns the names of those
+// that have not confirmed the topology.
 func (n *Node) awaitNodes(ctx context.Context, v *server.View, others []core.Member) (unconfirmed []string) {
 	ctx, cancel := context.WithTimeout(ctx, server.PropagationTimeout)
 	defer cancel()

@@ -53,7 +53,7 @@ const (
 	maxPurgeBytes = 512 << 20
 	// With at least ampleFreeBytes free, that part is also limited to 1/32 of the data.
 	ampleFreeBytes = 2 << 30
-	// With less than LowSpaceBytes to spare, the WAL is not preallocated.
+	// LowSpaceBytes is the spare space below which the WAL is not preallocated.
 	LowSpaceBytes = 32 << 20
 	// EntryBytes bounds the space that a memtable or a table adds to an operation of a batch.
 	EntryBytes = 64

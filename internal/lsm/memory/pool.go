@@ -124,7 +124,10 @@ func (p *Member) Exceeds(fraction float64) bool {
 
 // Thresholds for Member.Exceeds. At FlushThreshold a database flushes its memtables early. At
 // StopThreshold its writes also wait for that flush.
-const FlushThreshold, StopThreshold = 0.75, 1.0
+const (
+	FlushThreshold = 0.75
+	StopThreshold  = 1.0
+)
 
 // headroom returns the bytes by which the reservation exceeds the size of the memtables.
 func (p *Member) headroom() int64 { return min(p.config.MemtableSize, p.MemtableShare()) / 2 }

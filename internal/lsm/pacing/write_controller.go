@@ -94,7 +94,10 @@ func (l RunLimits) Count(v *manifest.Version) int64 {
 // DebtSlow and DebtStop are the corresponding thresholds for the compaction debt of the leveled
 // policy, in multiples of the flush size. The tiered policy always has a large debt, so it uses
 // space amplification instead.
-const DebtSlow, DebtStop = 24, 96
+const (
+	DebtSlow = 24
+	DebtStop = 96
+)
 
 // spaceSlow and spaceStop are the thresholds for the tiered policy, as the ratio of the total
 // size to the size of the last level. spaceSlow is the highest ratio that Tiered reaches in normal

@@ -124,7 +124,8 @@ var allowed = map[string][]string{
 		"internal/lsm/diskspace", "internal/lsm/entity", "internal/lsm/filecache", "internal/lsm/filename", "internal/lsm/ikey",
 		"internal/lsm/iterator", "internal/lsm/manifest", "internal/lsm/memory", "internal/lsm/operands", "internal/lsm/optionsfile",
 		"internal/lsm/pacing", "internal/lsm/private", "internal/lsm/rangedel", "internal/lsm/record", "internal/lsm/sidecar",
-		"internal/lsm/scheduler", "internal/lsm/lineage", "internal/lsm/spancache", "internal/lsm/tablecache", "memtable", "sstable", "sstable/blob", "sstable/block", "wal",
+		"internal/lsm/scheduler", "internal/lsm/lineage", "internal/lsm/spancache", "internal/lsm/tablecache",
+		"memtable", "sstable", "sstable/blob", "sstable/block", "wal",
 	},
 	"internal/tool/inspect": {
 		"engine", "internal/lsm/batch", "internal/tool/cli", "internal/base/corrupt", "internal/lsm/entity",

@@ -9,7 +9,11 @@ import (
 )
 
 // The colors are from the Okabe-Ito palette, which readers with color blindness can tell apart.
-const Blue, Orange, Vermilion = "#0072b2", "#e69f00", "#d55e00"
+const (
+	Blue      = "#0072b2"
+	Orange    = "#e69f00"
+	Vermilion = "#d55e00"
+)
 
 var engineColors = []string{Blue, Orange, "#009e73", "#cc79a7", "#56b4e9", Vermilion}
 

@@ -66,7 +66,7 @@ func (s *shell) partition(ctx context.Context, st *statement) error {
 	named := slices.Sorted(slices.Values(slices.Concat(sides...)))
 	for i := range s.nodes.List() {
 		if i >= len(named) || named[i] != i+1 {
-			return statementErrorf(exitUsage, "a partition must list each of the nodes 1 to %d exactly once", len(s.nodes.List()))
+			return usageErrorf("a partition must list each of the nodes 1 to %d exactly once", len(s.nodes.List()))
 		}
 	}
 	if err := s.nodes.Partition(ctx, sides); err != nil {

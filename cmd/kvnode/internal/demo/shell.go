@@ -43,8 +43,8 @@ type statementError struct {
 
 func (p *statementError) Error() string { return strings.Join(p.lines, "\n") }
 
-func statementErrorf(code int, format string, args ...any) error {
-	return &statementError{code, []string{fmt.Sprintf(format, args...)}}
+func usageErrorf(format string, args ...any) error {
+	return &statementError{exitUsage, []string{fmt.Sprintf(format, args...)}}
 }
 
 // exec runs a script, echoing each statement before its output. It returns the exit code of the
@@ -134,7 +134,7 @@ func (s *shell) checkNodes(st *statement) error {
 	count := len(s.nodes.List())
 	for _, n := range named {
 		if n > count {
-			return statementErrorf(exitUsage, "there is no node %d: this demo has %d nodes", n, count)
+			return usageErrorf("there is no node %d: this demo has %d nodes", n, count)
 		}
 	}
 	return nil

@@ -82,7 +82,7 @@ func (s *shell) condition(st *statement) (missing func(context.Context) ([]strin
 		}, "a node holds hints for " + target.Name, nil
 	case "down":
 		if !slices.ContainsFunc(s.nodes.List(), func(n nodeInfo) bool { return n.State == proc.Running && separated(n, target) }) {
-			return nil, "", statementErrorf(exitUsage,
+			return nil, "", usageErrorf(
 				"%s is %s and not fully cut off, so it will not be seen as down: use \\kill, \\pause or \\partition first", target.Name, target.State)
 		}
 		done := "all nodes see " + target.Name + " as down"
@@ -92,7 +92,7 @@ func (s *shell) condition(st *statement) (missing func(context.Context) ([]strin
 		return s.seenAs(node, "down"), done, nil
 	}
 	if target.State != proc.Running {
-		return nil, "", statementErrorf(exitUsage, "%s is %s: use \\start %d or \\resume %d first", target.Name, target.State, node, node)
+		return nil, "", usageErrorf("%s is %s: use \\start %d or \\resume %d first", target.Name, target.State, node, node)
 	}
 	return s.seenAs(node, "up"), target.Name + " and its reachable peers see each other as up", nil
 }

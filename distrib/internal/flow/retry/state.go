@@ -57,6 +57,7 @@ type Step struct {
 // Action is the kind of a Step.
 type Action uint8
 
+// The actions.
 const (
 	Wait    Action = iota // wait for a response or for the deadline
 	Send                  // send the request to a candidate

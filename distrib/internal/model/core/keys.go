@@ -15,6 +15,7 @@ import (
 // Space is the first byte of every Store key. It identifies the kind of entry.
 type Space byte
 
+// The spaces. Their values are stored, and must not change.
 const (
 	SpaceMeta     Space = 0x01 // the node's own metadata
 	SpaceData     Space = 0x10 // records of the ranges that the node owns

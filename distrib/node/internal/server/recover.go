@@ -275,7 +275,8 @@ func (rc *Recoverer) announceRecovery(ctx context.Context, survivors, emptied []
 			return nil
 		}
 		if attempt == recoverAttempts || sched.Sleep(ctx, rc.sched, startRetryInterval) != nil {
-			return fmt.Errorf("the recovery has begun in epoch %d, but node %s has not confirmed it: run the command again", epoch, rc.node.View().NameOf(survivors[0]))
+			return fmt.Errorf("the recovery has begun in epoch %d, but node %s has not confirmed it: run the command again",
+				epoch, rc.node.View().NameOf(survivors[0]))
 		}
 	}
 }

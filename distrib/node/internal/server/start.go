@@ -218,7 +218,8 @@ func (s *Server) register(ctx context.Context) error {
 			}
 			own := s.Self()
 			if m.Addr != own.Addr {
-				if h, err := s.Peers.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.Peers.isSelf(h) {
+				h, err := s.Peers.hello(ctx, m.Addr, v.Topology.ClusterID, false)
+				if err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.Peers.isSelf(h) {
 					return fmt.Errorf("node %s is already running at %s: give this node a different name", m.Name, m.Addr)
 				}
 			}

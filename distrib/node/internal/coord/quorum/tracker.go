@@ -119,14 +119,13 @@ func (s *quorumTracker) nodesToProbe(o coordinator.Outcome) (nodes []uint64) {
 	return nodes
 }
 
-// handleProbe records the result of probing an owner, and returns the owner's slot.
-func (s *quorumTracker) handleProbe(node uint64, up bool) (slot int) {
+// handleProbe records the result of probing an owner.
+func (s *quorumTracker) handleProbe(node uint64, up bool) {
 	s.pendingProbes--
-	slot = slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
+	slot := slices.IndexFunc(s.owners, func(o ring.Replica) bool { return o.Node == node })
 	if up {
 		s.revived |= 1 << slot
 	}
-	return slot
 }
 
 // state returns the state of a slot.

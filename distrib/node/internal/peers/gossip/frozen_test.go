@@ -17,7 +17,7 @@ func TestFrozenMetadata(t *testing.T) {
 		Problems: health.Encode(problems, core.MaxProblemBytes),
 	}}
 	s := testenv.Samples{}
-	testenv.AddSample(s, "metadata", p, appendMeta(nil, p), parseMeta)
+	testenv.AddSample(s, "metadata", p, encodeMeta(p), parseMeta)
 	testenv.AddSample(s, "problems", problems, []byte(p.State.Problems), func(b []byte) ([]health.Problem, error) {
 		return health.Decode("n1", string(b)), nil
 	})

@@ -15,7 +15,7 @@ import (
 // FuzzMeta checks that node metadata is either rejected or survives a round trip.
 func FuzzMeta(f *testing.F) {
 	state := core.NodeState{Epoch: 7, Incarnation: 2, DataBytes: 1 << 40, HintBytes: 5, Release: "1.0.0", Problems: "2 disk_full \n"}
-	f.Add(appendMeta(nil, core.Peer{Node: 3, State: state, Versions: version.Supported()}))
+	f.Add(encodeMeta(core.Peer{Node: 3, State: state, Versions: version.Supported()}))
 	f.Add([]byte{metaVersion, 0, 0, 0, 0, 0})
 	f.Add([]byte{metaVersion + 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -24,7 +24,7 @@ func FuzzMeta(f *testing.F) {
 			return
 		}
 		require.NotZero(t, p.Node)
-		again, err := parseMeta(appendMeta(nil, p))
+		again, err := parseMeta(encodeMeta(p))
 		require.NoError(t, err)
 		require.Equal(t, p, again)
 	})
@@ -36,14 +36,14 @@ func TestMetaFits(t *testing.T) {
 	long := strings.Repeat("x", 1000)
 	state := core.NodeState{Epoch: most, Incarnation: most, DataBytes: most, HintBytes: most, Release: long, Problems: long}
 	state.WriteDelay, state.Slow = math.MaxInt64, true
-	b := appendMeta(nil, core.Peer{Node: most, State: state, Versions: version.Window{Min: math.MaxUint32 - 1, Max: math.MaxUint32}})
+	b := encodeMeta(core.Peer{Node: most, State: state, Versions: version.Window{Min: math.MaxUint32 - 1, Max: math.MaxUint32}})
 	require.LessOrEqual(t, len(b), memberlist.MetaMaxSize)
 }
 
 func TestPeerVersions(t *testing.T) {
 	filter, last := aliveFilter{&Gossip{opts: Options{Node: 1, Name: "n1"}}}, version.Supported().Max
 	alive := func(w version.Window) error {
-		meta := append(appendMeta(nil, core.Peer{Node: 2, Versions: w}), "a later field"...)
+		meta := append(encodeMeta(core.Peer{Node: 2, Versions: w}), "a later field"...)
 		return filter.NotifyAlive(&memberlist.Node{Name: "n2", Meta: meta})
 	}
 	require.NoError(t, alive(version.Window{Min: last, Max: last + 1}))

@@ -217,7 +217,7 @@ type delegate struct{ *Gossip }
 func (d delegate) NodeMeta(limit int) []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return appendMeta(nil, core.Peer{Node: d.opts.Node, State: d.state, Versions: version.Supported()})
+	return encodeMeta(core.Peer{Node: d.opts.Node, State: d.state, Versions: version.Supported()})
 }
 
 func (delegate) NotifyMsg([]byte)                {}

@@ -17,13 +17,13 @@ const metaVersion = 2
 // maxReleaseBytes limits the length of core.NodeState.Release.
 const maxReleaseBytes = 48
 
-// appendMeta appends the metadata of p: the version byte, then node ID, epoch, incarnation, data
+// encodeMeta encodes the metadata of p: the version byte, then node ID, epoch, incarnation, data
 // bytes and hint bytes as uvarints, then the compatibility window, the release and the problems as
 // strings, each preceded by its length. The last uvarint is twice the write delay in milliseconds,
 // plus 1 if the node is slow.
-func appendMeta(dst []byte, p core.Peer) []byte {
+func encodeMeta(p core.Peer) []byte {
 	s := p.State
-	dst = append(dst, metaVersion)
+	dst := []byte{metaVersion}
 	for _, n := range []uint64{p.Node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
 		dst = binary.AppendUvarint(dst, n)
 	}
@@ -41,7 +41,7 @@ func appendMeta(dst []byte, p core.Peer) []byte {
 
 var errTruncated = errors.New("gossip metadata is truncated")
 
-// parseMeta decodes the output of appendMeta. It ignores trailing bytes, which a newer version may
+// parseMeta decodes the output of encodeMeta. It ignores trailing bytes, which a newer version may
 // add.
 func parseMeta(b []byte) (p core.Peer, err error) {
 	if len(b) == 0 || b[0] != metaVersion {

@@ -76,7 +76,9 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 	n := &node{Node: handlertest.Start(c.t, replica.Options{Store: guard, Node: id})}
 	dirty, err := antientropy.OpenDirty(guard, nil)
 	require.NoError(c.t, errors.Join(err, LoadDigests(n.Data, 0)))
-	rebalancer, err := topology.New(topology.Options{Self: id, Node: adoptingNode{}, Store: guard, Replica: n.Data, Hints: n.Hints, Dirty: dirty, Liveness: c.Liveness})
+	rebalancer, err := topology.New(topology.Options{
+		Self: id, Node: adoptingNode{}, Store: guard, Replica: n.Data, Hints: n.Hints, Dirty: dirty, Liveness: c.Liveness,
+	})
 	require.NoError(c.t, err)
 	require.NoError(c.t, rebalancer.Adopt(c.topology))
 	pacer := transfer.NewBucket(scheduler, transfer.DefaultRate).NewPacer(nil)

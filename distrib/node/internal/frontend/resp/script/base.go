@@ -11,10 +11,10 @@ import (
 var baseLibrary = library{functions: map[string]function{
 	"assert": luaAssert, "error": luaError, "pcall": luaPcall, "xpcall": luaXpcall, "select": luaSelect,
 	"tonumber": luaToNumber, "tostring": luaToString, "next": nextField, "rawset": rawSet, "unpack": unpack,
-	"ipairs":   func(f frame) int { return f.results(f.GetField(f.Env, "(ipairs)"), f.table(1), lua.LNumber(0)) },
-	"pairs":    func(f frame) int { return f.results(f.GetField(f.Env, "(pairs)"), f.table(1), lua.LNil) },
+	"ipairs":   func(f frame) int { return f.results(f.GetField(f.Env, "(ipairs)"), f.table(), lua.LNumber(0)) },
+	"pairs":    func(f frame) int { return f.results(f.GetField(f.Env, "(pairs)"), f.table(), lua.LNil) },
 	"rawequal": func(f frame) int { return f.results(lua.LBool(f.CheckAny(1) == f.CheckAny(2))) },
-	"rawget":   func(f frame) int { return f.results(f.table(1).RawGet(f.CheckAny(2))) },
+	"rawget":   func(f frame) int { return f.results(f.table().RawGet(f.CheckAny(2))) },
 	"type":     func(f frame) int { return f.results(lua.LString(f.CheckAny(1).Type().String())) },
 }}
 

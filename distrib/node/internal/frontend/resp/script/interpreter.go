@@ -191,8 +191,9 @@ func (f frame) integerOr(i, absent int) int {
 	return f.integer(i)
 }
 
-func (f frame) table(i int) *lua.LTable {
-	t := f.CheckTable(i)
+// table returns the first argument, which must be a table that is not a library.
+func (f frame) table() *lua.LTable {
+	t := f.CheckTable(1)
 	refuseIf(t.Metatable != lua.LNil && t.Metatable != hashed, "changing or listing a library")
 	return t
 }

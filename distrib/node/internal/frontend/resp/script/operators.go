@@ -19,13 +19,13 @@ var operators = library{functions: map[string]function{
 		if text, ok := f.Get(1).(lua.LString); ok {
 			return f.results(lua.LNumber(len(text)))
 		}
-		return f.results(lua.LNumber(f.length(f.table(1))))
+		return f.results(lua.LNumber(f.length(f.table())))
 	},
 	"(negate)": unary(func(a float64) float64 { return -a }),
 	"(number)": unary(func(a float64) float64 { return a }),
 	"(values)": frame.GetTop,
 	"(hashed)": func(f frame) int {
-		f.table(1).Metatable = hashed
+		f.table().Metatable = hashed
 		return 1
 	},
 	"(pairs)":  nextField,

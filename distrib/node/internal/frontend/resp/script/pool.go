@@ -44,8 +44,10 @@ type Result struct {
 const (
 	// Workers is the most processes that a Pool runs.
 	Workers = fastWorkers + slowWorkers
-	// MinMemory and MaxMemory are the range of a worker's memory limit, in bytes.
-	MinMemory, MaxMemory = 32 << 20, 128 << 20
+	// MinMemory is the lowest memory limit of a worker, in bytes.
+	MinMemory = 32 << 20
+	// MaxMemory is the highest one.
+	MaxMemory = 128 << 20
 )
 
 const (

@@ -16,7 +16,7 @@ const (
 
 var tableLibrary = library{functions: map[string]function{
 	"concat": tableConcat, "insert": tableInsert, "remove": tableRemove, "sort": tableSort, "maxn": tableMaxN,
-	"getn": func(f frame) int { return f.results(lua.LNumber(f.length(f.table(1)))) },
+	"getn": func(f frame) int { return f.results(lua.LNumber(f.length(f.table()))) },
 }}
 
 // hashed is the empty metatable of each table that may have a hash part in Redis. Such a table has
@@ -64,12 +64,12 @@ func (f frame) store(t *lua.LTable, key, value lua.LValue) {
 }
 
 func rawSet(f frame) int {
-	f.store(f.table(1), f.CheckAny(2), f.CheckAny(3))
+	f.store(f.table(), f.CheckAny(2), f.CheckAny(3))
 	return f.results(f.Get(1))
 }
 
 func nextField(f frame) int {
-	t, previous := f.table(1), f.Get(2)
+	t, previous := f.table(), f.Get(2)
 	refuseIf(previous != lua.LNil && previous != f.visited[t] && t.RawGet(previous) == lua.LNil, "next with a key that is not in the table")
 	key, value := t.Next(previous)
 	if t.Metatable == hashed {
@@ -91,7 +91,7 @@ func nextField(f frame) int {
 
 func nextItem(f frame) int {
 	i := lua.LNumber(f.integer(2) + 1)
-	if value := f.table(1).RawGet(i); value != lua.LNil {
+	if value := f.table().RawGet(i); value != lua.LNil {
 		return f.results(i, value)
 	}
 	return 0
@@ -99,7 +99,7 @@ func nextItem(f frame) int {
 
 // items returns the range of the first argument that the arguments i and i+1 select.
 func (f frame) items(i int) (t *lua.LTable, first, last int) {
-	t, first = f.table(1), f.integerOr(i, 1)
+	t, first = f.table(), f.integerOr(i, 1)
 	if f.Get(i+1) == lua.LNil {
 		return t, first, f.length(t)
 	}
@@ -136,7 +136,7 @@ func tableConcat(f frame) int {
 }
 
 func tableInsert(f frame) int {
-	t := f.table(1)
+	t := f.table()
 	end := f.length(t) + 1
 	position := end
 	if f.GetTop() == 3 {
@@ -154,7 +154,7 @@ func tableInsert(f frame) int {
 }
 
 func tableRemove(f frame) int {
-	t := f.table(1)
+	t := f.table()
 	last := f.length(t)
 	position := f.integerOr(2, last)
 	if position < 1 || position > last {
@@ -169,7 +169,7 @@ func tableRemove(f frame) int {
 
 func tableMaxN(f frame) int {
 	var largest lua.LNumber
-	f.table(1).ForEach(func(key, _ lua.LValue) {
+	f.table().ForEach(func(key, _ lua.LValue) {
 		n, _ := key.(lua.LNumber)
 		largest = max(largest, n)
 	})
@@ -177,7 +177,7 @@ func tableMaxN(f frame) int {
 }
 
 func tableSort(f frame) int {
-	t, less := f.table(1), f.LessThan
+	t, less := f.table(), f.LessThan
 	if order := f.OptFunction(2, nil); order != nil {
 		less = func(a, b lua.LValue) bool {
 			f.comparing = append(f.comparing, t)
