@@ -111,11 +111,7 @@ func (r *report) hotKeyVerdicts() (list []verdict) {
 		for i, even := range r.stepResults(load+evenSuffix, loadgen.Cambium) {
 			ratios = append(ratios, float64(own[i].mainLatency().P99)/float64(max(1, even.mainLatency().P99)))
 		}
-		slices.Sort(ratios)
-		list = append(list, verdict{
-			Step: step, Figure: "other keys' p99 / even", Got: middle(ratios), Low: ratios[0], High: ratios[len(ratios)-1],
-			Target: hotKeyLatencyTarget, AtMost: true, Met: middle(ratios) < hotKeyLatencyTarget,
-		})
+		list = append(list, limitVerdict(step, "other keys' p99 / even", ratios, hotKeyLatencyTarget))
 	}
 	return list
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
@@ -250,11 +249,7 @@ func (r *report) missionVerdicts() (list []verdict) {
 	results := func(step string) []stepResult { return r.stepResults(step, loadgen.Cambium) }
 	addMedian := func(step, name string, limit float64, values []float64) {
 		if len(values) > 0 {
-			slices.Sort(values)
-			got := middle(values)
-			list = append(list, verdict{
-				Step: step, Figure: name, Got: got, Low: values[0], High: values[len(values)-1], Target: limit, AtMost: true, Met: got < limit,
-			})
+			list = append(list, limitVerdict(step, name, values, limit))
 		}
 	}
 	add := func(step, name string, limit float64, figure func(stepResult) float64) {

@@ -191,6 +191,13 @@ func throughputVerdict(step, peer string, own, other []stepResult, target float6
 	}
 }
 
+// limitVerdict checks that the median of the per-round values is below limit. It sorts values.
+func limitVerdict(step, figure string, values []float64, limit float64) verdict {
+	slices.Sort(values)
+	got := middle(values)
+	return verdict{Step: step, Figure: figure, Got: got, Low: values[0], High: values[len(values)-1], Target: limit, AtMost: true, Met: got < limit}
+}
+
 // p99Of returns the p99 of l, or 0 if l is nil.
 func p99Of(l *perfreport.Latency) time.Duration {
 	if l == nil {

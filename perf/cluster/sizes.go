@@ -71,12 +71,9 @@ func printSizes(t *perfreport.Text, reports []*report) {
 				continue
 			}
 			m, _, _ := median(list)
-			faults, cpu, memory, largest := "no", "-", "-", "-"
+			faults, memory, largest := "no", "-", "-"
 			if m.Recovery != nil {
 				faults = "yes"
-			}
-			if m.ServerCPU != nil {
-				cpu = perOp(*m.ServerCPU, float64(max(1, m.OK)))
 			}
 			if len(m.ServerRSS) > 0 {
 				var total int64
@@ -86,7 +83,7 @@ func printSizes(t *perfreport.Text, reports []*report) {
 				memory, largest = cli.Bytes(total), cli.Bytes(slices.Max(m.ServerRSS))
 			}
 			requests, share := successShare(list)
-			g.Row(step, r.Config.Nodes, faults, cli.Count(int64(m.Throughput)), cpu, memory, largest, cli.Count(requests), share)
+			g.Row(step, r.Config.Nodes, faults, cli.Count(int64(m.Throughput)), m.perOp(m.ServerCPU), memory, largest, cli.Count(requests), share)
 		}
 	}
 	t.Table("Cluster size", "Cambium only; memory is resident at the end of the median round; requests are those of all rounds", g)

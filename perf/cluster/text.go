@@ -64,18 +64,18 @@ func (r *report) throughput(t *perfreport.Text) {
 		if m.Rate > 0 {
 			loop = "open " + cli.Count(int64(m.Rate)) + "/s"
 		}
-		servers := "-"
-		if m.ServerCPU != nil {
-			servers = perOp(*m.ServerCPU, float64(max(1, m.OK)))
-		}
 		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)),
-			cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
+			cli.Count(int64(high)), m.perOp(m.ServerCPU), m.perOp(&m.ClientCPU))
 	})
 	t.Table("Throughput", "the round with the median throughput; CPU time is the total of all servers", g)
 }
 
-func perOp(cpu time.Duration, ops float64) string {
-	return cli.Seconds(time.Duration(float64(cpu) / ops))
+// perOp formats a CPU time of the step per successful operation. cpu is nil if it is unknown.
+func (m stepResult) perOp(cpu *time.Duration) string {
+	if cpu == nil {
+		return "-"
+	}
+	return cli.Seconds(*cpu / time.Duration(max(1, m.OK)))
 }
 
 func (r *report) latencies(t *perfreport.Text) {

@@ -43,9 +43,7 @@ func (r *report) upkeepVerdicts() (list []verdict) {
 			for _, t := range e.targets {
 				if bytes, per := t.ratio(m.Upkeep); per > 0 { // a join need not move the only partition
 					got := float64(bytes) / float64(per)
-					list = append(list, verdict{
-						Step: e.name, Figure: t.figure, Got: got, Low: got, High: got, Target: t.limit, AtMost: true, Met: got < t.limit,
-					})
+					list = append(list, limitVerdict(e.name, t.figure, []float64{got}, t.limit))
 				}
 			}
 		}

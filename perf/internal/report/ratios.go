@@ -124,13 +124,8 @@ func (t *Text) Ratios(ratios []Ratio) {
 	first := ratios[0]
 	g := cli.NewGrid(0)
 	g.Row("workload", "metric", first.Engine, "best peer", "", "ratio", "lowest", "highest", "")
-	last := ""
+	var names groupColumn
 	for _, r := range ratios {
-		name := r.Workload
-		if name == last {
-			name = ""
-		}
-		last = r.Workload
 		verdict := "worse"
 		if twoDecimals(r.Ratio) == "1.00" {
 			verdict = "equal"
@@ -139,7 +134,7 @@ func (t *Text) Ratios(ratios []Ratio) {
 		}
 		m := metricNamed(r.Metric)
 		format := m.format
-		g.Row(name, m.title(r.Op), format(r.Value), r.Best, format(r.Peer), twoDecimals(r.Ratio), twoDecimals(r.Low), twoDecimals(r.High), verdict)
+		g.Row(names.cell(r.Workload), m.title(r.Op), format(r.Value), r.Best, format(r.Peer), twoDecimals(r.Ratio), twoDecimals(r.Low), twoDecimals(r.High), verdict)
 	}
 	t.Table(first.Engine+" compared with the best peer", fmt.Sprintf("ratio within each round, median of %d round(s)", first.Rounds), g)
 }

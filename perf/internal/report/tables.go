@@ -6,6 +6,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
+// groupColumn is a column that shows a name only in the first of the adjacent rows that share it.
+type groupColumn struct{ last string }
+
+// cell returns the text for the next row.
+func (c *groupColumn) cell(name string) string {
+	if name == c.last {
+		return ""
+	}
+	c.last = name
+	return name
+}
+
 // Summary prints one line for each workload of a report. If there are several runs, it shows the
 // run with the median throughput and the range of throughputs.
 func (t *Text) Summary(r *Report) {
@@ -83,16 +95,11 @@ func (t *Text) WriteAmp(runs []Run) {
 		}
 	}
 	g.Row(append(head, "blob", "other", "total", "kernel", "diff")...)
-	last := ""
+	var names groupColumn
 	for _, r := range rows {
-		name := r.Name
-		if name == last {
-			name = ""
-		}
-		last = r.Name
 		a := r.Writes
 		ratio := func(n int64) string { return fmt.Sprintf("%.2f", a.PerUserByte(n)) }
-		row := []any{name, r.Step, ratio(a.Cause("wal")), ratio(a.Cause("flush"))}
+		row := []any{names.cell(r.Name), r.Step, ratio(a.Cause("wal")), ratio(a.Cause("flush"))}
 		for level, u := range used {
 			if !u {
 				continue
@@ -127,15 +134,10 @@ func (t *Text) spaceTable(rows []AmpRow) {
 	t.Printf("%s  disk space per live byte, sorted runs, and the cost of a get\n\n", t.paint(bold, "Space and reads"))
 	g := cli.NewGrid(0)
 	g.Row("", "step", "space settled", "tables", "average", "peak", "runs settled", "average", "peak", "tables/get", "block reads/get")
-	last := ""
+	var names groupColumn
 	for _, r := range rows {
-		name := r.Name
-		if name == last {
-			name = ""
-		}
-		last = r.Name
 		live := max(1, float64(r.Space.Live))
-		g.Row(name, r.Step,
+		g.Row(names.cell(r.Name), r.Step,
 			fmt.Sprintf("%.2f", float64(r.Space.End)/live),
 			fmt.Sprintf("%.2f", float64(r.Space.Tables)/live),
 			fmt.Sprintf("%.2f", float64(r.Space.Average)/live),
