@@ -269,7 +269,7 @@ func (rc *Recoverer) announceRecovery(ctx context.Context, survivors, emptied []
 	}
 	for attempt := 1; ; attempt++ {
 		asked := rc.epoch()
-		y := rc.survey(ctx, survivors, emptied)
+		y := rc.surveyAcceptingLoss(ctx, survivors, emptied)
 		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].Epoch >= max(asked, epoch) })
 		if len(survivors) == 0 {
 			return nil

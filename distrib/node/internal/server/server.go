@@ -9,7 +9,8 @@
 //	err = s.MarkClean()
 //
 // The code in this package must follow the rules of package sched. All methods are safe for
-// concurrent use once Start has returned nil.
+// concurrent use once Start has returned nil. Those of Peers, Recoverer and EtcdGate are safe
+// during Start too.
 package server
 
 import (

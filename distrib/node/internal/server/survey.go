@@ -69,12 +69,12 @@ func (s *Server) ownState(v *View) recovery.Owner {
 
 // Survey queries the given nodes concurrently.
 func (rc *Recoverer) Survey(ctx context.Context, nodes []uint64) recovery.Survey {
-	return rc.survey(ctx, nodes, nil)
+	return rc.surveyAcceptingLoss(ctx, nodes, nil)
 }
 
-// survey is like Survey. Each other node in acceptLoss accepts its loss, if it has this node's
-// epoch.
-func (rc *Recoverer) survey(ctx context.Context, nodes, acceptLoss []uint64) recovery.Survey {
+// surveyAcceptingLoss is like Survey. Each other node in acceptLoss accepts its loss, if it has
+// this node's epoch.
+func (rc *Recoverer) surveyAcceptingLoss(ctx context.Context, nodes, acceptLoss []uint64) recovery.Survey {
 	ctx, cancel := rc.sched.WithTimeout(ctx, 2*tick)
 	defer cancel()
 	v, states := rc.node.View(), make([]recovery.Owner, len(nodes))

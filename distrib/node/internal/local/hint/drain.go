@@ -28,7 +28,7 @@ type Router interface {
 // Drain passes the hints for node id to send in pages, and returns the number delivered. It deletes
 // the records of a page after send returns nil, unless they have changed meanwhile. send must
 // therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
-// keys to leave for a later drain.
+// keys to leave for a later drain. router must not be nil.
 //
 // Drain skips the keys that fail Router.CheckDelivery or that send refuses as damaged, and returns
 // the first such error at the end. It stops at any other error, or when ctx is done. A later call

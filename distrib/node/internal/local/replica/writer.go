@@ -15,7 +15,7 @@ import (
 
 // Overview of a write
 //
-//  1. Lock: the caller takes the key's lock in keyLocks.
+//  1. Lock: the caller, or writeEach for a page, takes the key's lock in keyLocks.
 //  2. Load: it reads the key's state, from the index of versions if it needs no value.
 //  3. Decide: a pure function of package vclock or register returns the next state.
 //  4. Derive: the writer adds the record and the register to a batch. Then each kind of derived
@@ -26,7 +26,8 @@ import (
 type change struct {
 	key       []byte
 	old, next keyState
-	// A part of the states may be zero if the batch does not write it.
+	// A part of the states may be zero if the batch does not write it. The heads must be real
+	// whenever the keys' coverage can change, because the index of versions stores them.
 	writesHead, writesRegister bool
 
 	headKey []byte // set by writer.add
@@ -41,7 +42,7 @@ type derivedData interface {
 }
 
 // writer turns the new state of keys into batches, and applies them. Its callers must hold the
-// locks of those keys.
+// locks of those keys, except those of writeEach.
 type writer struct {
 	store    *recordStore
 	locks    *keyLocks
