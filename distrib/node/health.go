@@ -232,7 +232,8 @@ func (n *Node) probeMetadata(ctx context.Context) error {
 // metadataMonitor returns the background duty that keeps metadataError current. It logs an outage
 // that lasts longer than an election or the start of a cluster.
 func (n *Node) metadataMonitor() func(context.Context) {
-	lastSuccess, logged := time.Now(), false
+	lastSuccess := time.Now()
+	logged := false
 	return func(ctx context.Context) {
 		if p := n.lastProbe.Load(); n.server.HasLeft() || (p != nil && p.err == nil && time.Since(lastSuccess) < metadataProbeInterval) {
 			return

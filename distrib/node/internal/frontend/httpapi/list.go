@@ -111,7 +111,8 @@ func (x *requestState) scanPage() (entries []listedKey, next string, err error) 
 	if err != nil {
 		return nil, "", err
 	}
-	bytes, full, began := 0, false, time.Now()
+	began := time.Now()
+	bytes, full := 0, false
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	found := service.ScanStream(ctx, func(r *api.ScanResponse) error {

@@ -177,7 +177,8 @@ func transferTime(e *command.Entry) time.Duration {
 func withRetries[R any](
 	ctx context.Context, retries *retry.Throttler, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error),
 ) (r R, err error) {
-	deadline, ambiguous := time.Now().Add(timeout), false
+	deadline := time.Now().Add(timeout)
+	ambiguous := false
 	for n := 1; ; n++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
 		r, err = attempt(attemptCtx, ambiguous)

@@ -160,7 +160,8 @@ func (t *transaction) apply(k *state, reserve reserveFunc) (command.Reply, error
 	if w := t.watched; w != nil && (k.version != w.version || string(k.context) != w.context || k.Exists != w.exists) {
 		return command.NullArray, nil
 	}
-	replies, size, began := make([]command.Reply, len(t.operations)), 0, time.Now()
+	began := time.Now()
+	replies, size := make([]command.Reply, len(t.operations)), 0
 	for i, op := range t.operations {
 		if time.Since(began) > commandTimeout-minSwapTime { // other updates of the key are waiting
 			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2 s; nothing was written")

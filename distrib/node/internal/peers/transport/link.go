@@ -267,7 +267,8 @@ func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byt
 		done(nil, admission.Overloaded(admission.PeerBytes, n, "requests for node "+l.name, limit))
 		return 0
 	}
-	arg, now := uint64(0), time.Since(l.client.started)
+	now := time.Since(l.client.started)
+	var arg uint64
 	if !deadline.IsZero() {
 		arg = uint64(max((deadline.Sub(l.client.started) - now).Microseconds(), 1))
 	}

@@ -112,7 +112,8 @@ const (
 // measureRate returns the bytes per second at which a change would move its ranges under the
 // current load. It times the reading of some of their pages. The result is at most Pacer.Rate.
 func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
-	began, bytes := m.opts.Scheduler.Now(), 0
+	began := m.opts.Scheduler.Now()
+	bytes := 0
 	elapsed := func() time.Duration { return m.opts.Scheduler.Now().Sub(began) }
 	for i := 0; i < len(gains) && elapsed() < probeTime; i++ {
 		bounds := splitAtWrap(gains[i].Range)[0]
