@@ -115,9 +115,9 @@ func BlobGCDebt(v *manifest.Version, reclaimed Reclaimed) int64 {
 	return excess
 }
 
-// PickBlobGC applies the rule for reclaiming space to the garbage that the manifest counts in blob
-// files. It returns nil if no plan is worthwhile. It is pure, and learns blob references only from
-// table statistics. g may be nil.
+// PickBlobGC applies the rule for reclaiming space (see garbage.go) to the garbage that the
+// manifest counts in blob files. It returns nil if no plan is worthwhile. It is pure, and learns
+// blob references only from table statistics. g may be nil.
 //
 // The plan rewrites tables within their level, and relocates the live values of some blob files.
 // Once the last table that references such a file is rewritten, the manifest drops the file.

@@ -123,8 +123,8 @@ func (db *DB) waitFlushed(upTo uint64, stop func() error) error {
 }
 
 // FlushDue implements scheduler.Source. A flush waits for enough immutable memtables for one table,
-// unless the pool needs their memory or the WAL is too large. After a WAL error, only resume
-// flushes.
+// unless the pool needs their memory or the WAL is too large. After a WAL error, only the method
+// resume starts a flush.
 func (w backgroundWork) FlushDue(eager bool) bool {
 	db := w.db
 	groups := memtableGroups(db.immutable)

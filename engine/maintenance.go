@@ -47,7 +47,7 @@ func (db *DB) maintenanceLoop() {
 		}
 		db.walSpace.shrink()
 		db.spaceKeeper.check(idle >= idleTicks || (db.walSpace.history.lightTicks >= trimTicks && n%trimTicks == 0))
-		db.load.sample() // for compactionThreads and hasBulkWrites
+		db.load.sample() // for CompactionThreads and hasBulkWrites
 		if idle == trimTicks {
 			db.walSpace.trim()
 		}

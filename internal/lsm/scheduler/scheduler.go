@@ -33,8 +33,8 @@ type Scheduler struct {
 }
 
 // New returns a Scheduler that starts no work once ctx is done, or if source is nil. It retries
-// failed work after retryDelay. changed has the shared mutex. The Scheduler signals it when work
-// ends, and the source must signal it when it changes.
+// failed work after retryDelay. changed.L is the shared mutex. The Scheduler signals changed when
+// work ends, and the source must signal it when its own state changes.
 func New(ctx context.Context, source Source, retryDelay time.Duration, changed *sync.Cond) *Scheduler {
 	return &Scheduler{ctx: ctx, source: source, retryDelay: retryDelay, mu: changed.L, changed: changed}
 }
@@ -49,7 +49,7 @@ type Source interface {
 	FlushDue(eager bool) bool
 	// CompactionThreads returns the number of goroutines that may compact now.
 	CompactionThreads() int
-	// NextCompaction reserves a job. If due is true without a job, running work is in its way.
+	// NextCompaction reserves a job. A nil job with due set means that running work blocks it.
 	NextCompaction(*Pick) (job *Job, due bool)
 	// FlushMemtables flushes the immutable memtables.
 	FlushMemtables() error
@@ -253,8 +253,8 @@ func (s *Scheduler) BeginMaintenance() (end func()) {
 	return func() { s.Update(func() { s.state.maintaining-- }) }
 }
 
-// NoteSchedules returns a function that starts the compactions that the caller has held up since.
-// Scheduling visits all families, so it does nothing unless Schedule has been called meanwhile.
+// NoteSchedules returns a function that calls Schedule only if Schedule was called in between. That
+// starts the compactions that the caller has blocked, and avoids a needless visit of all families.
 func (s *Scheduler) NoteSchedules() (reschedule func()) {
 	before := s.schedules.Load()
 	return func() {

@@ -190,6 +190,6 @@ func (m *DirtyMarker) mark(key []byte) {
 	logError(m.logger, "failed to mark a key's range dirty; its replicas may differ", m.dirty.Mark(ring.TokenOf(key).Hi))
 }
 
-// Wait waits for the writes to the store that finished peer requests have left behind. Call it
-// before closing the store.
+// Wait waits for the goroutines that OnWrite has started, which write to the store. Call it before
+// closing the store.
 func (m *DirtyMarker) Wait() { m.marks.Wait(m.sched) }

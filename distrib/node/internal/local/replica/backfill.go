@@ -189,7 +189,7 @@ func (b *backfill) run(ctx context.Context) error {
 	b.locks.rangeMu.Lock() // keeps the digests unknown
 	defer b.locks.rangeMu.Unlock()
 	b.locks.backfilling.Store(b)
-	b.locks.awaitStripes() // first, or the store would let those writes hide a part of a record
+	b.locks.awaitStripes() // a write in flight could otherwise hide part of a backfilled record
 	admitWriters := sync.OnceFunc(func() { close(b.prepared) })
 	err := b.store.Backfill(ctx, func() ([]core.Op, error) {
 		defer admitWriters()

@@ -77,7 +77,7 @@ func digestOfHead(key []byte, h *core.Head) rangeDigest {
 	return digestOf(key, h.Record, n)
 }
 
-// DigestTree holds the digests of a replica. It stays without children unless Load has run.
+// DigestTree holds the digests of a replica. Its root has no children until Load has run.
 type DigestTree struct {
 	store    *recordStore
 	locks    *keyLocks

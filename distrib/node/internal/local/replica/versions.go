@@ -41,7 +41,7 @@ import (
 
 var versionPrefix = []byte{byte(core.SpaceVersion)}
 
-// VersionIndex is the index of versions of a Replica. Where it is unusable, it reads the heads.
+// VersionIndex serves a Replica's versions without values. For unindexed keys, it reads the heads.
 type VersionIndex struct {
 	store *recordStore
 	locks *keyLocks

@@ -26,8 +26,8 @@ import (
 type change struct {
 	key       []byte
 	old, next keyState
-	// A part of the states may be zero if the batch does not write it. The heads must be real
-	// whenever the keys' coverage can change, because the index of versions stores them.
+	// A head or register in old and next may be zero if the batch does not write it. The heads must
+	// be set whenever the key's coverage can change, because the index of versions stores them.
 	writesHead, writesRegister bool
 
 	headKey []byte // set by writer.add
