@@ -87,10 +87,10 @@ func newBlobUsage(v *manifest.Version, reclaimed Reclaimed) *blobUsage {
 
 // referrersOf returns the tables below L0 that reference, or may reference, blob file num.
 func (u *blobUsage) referrersOf(num uint64) []*manifest.Table {
-	tables := u.referrers[num]
+	tables := slices.Clip(u.referrers[num])
 	for _, t := range u.unknownRefs {
 		if t.OldestBlob <= num {
-			tables = append(tables[:len(tables):len(tables)], t)
+			tables = append(tables, t)
 		}
 	}
 	return tables
@@ -109,7 +109,7 @@ func blobGCUrgent(v *manifest.Version, reclaimed Reclaimed) bool {
 // BlobGCDebt estimates the bytes of values that the plans from PickBlobGC still have to write.
 func BlobGCDebt(v *manifest.Version, reclaimed Reclaimed) int64 {
 	excess := reclaimed.excess(v)
-	if excess == 0 || len(newBlobUsage(v, reclaimed).bestFiles(v, nil, 1.0/MaxCostPerByte)) == 0 {
+	if excess == 0 || len(newBlobUsage(v, reclaimed).bestFiles(v, nil, nil, 1.0/MaxCostPerByte)) == 0 {
 		return 0
 	}
 	return excess
@@ -129,64 +129,69 @@ func PickBlobGC(v *manifest.Version, reclaimed Reclaimed, g *Garbage, busy *Rese
 	u := newBlobUsage(v, reclaimed)
 	var files []*manifest.Blob
 	if reclaimed.excess(v) > 0 {
-		files = u.bestFiles(v, g, 1.0/MaxCostPerByte)
-		if len(files) == 0 && u.garbageWaitsForL0(v) {
-			if plan := planPushDown(v, 0, len(v.Levels[0])-1, reasonBlobGC); busy.canReserve(plan) {
+		files = u.bestFiles(v, g, nil, 1.0/MaxCostPerByte)
+		if len(files) == 0 && len(v.Levels[0]) > 0 {
+			plan := planPushDown(v, 0, len(v.Levels[0])-1, reasonBlobGC)
+			if busy.canReserve(plan) && len(u.bestFiles(v, g, plan, 1.0/MaxCostPerByte)) > 0 {
 				return plan
 			}
 		}
 	}
 	if len(files) == 0 {
 		u.reclaimed = nil // holes count too, or nearly empty files would pile up
-		files = u.bestFiles(v, nil, heavyDiscount)
+		files = u.bestFiles(v, nil, nil, heavyDiscount)
 	}
 	return u.planFirstFiles(v, busy, files, math.MaxInt64, maxInputFiles*o.withDefaults().TargetFileBytes)
 }
 
-// garbageWaitsForL0 reports whether a blob file with garbage cannot be collected until L0 has been
-// compacted.
-func (u *blobUsage) garbageWaitsForL0(v *manifest.Version) bool {
-	for num, b := range v.Blobs {
-		if _, garbage := u.reclaimed.space(b); garbage > 0 && u.referencedFromL0(num) {
-			return true
-		}
-	}
-	return false
-}
-
-// bestFiles returns as many of the first candidates as give the highest benefit for their cost, or
-// none if that ratio does not exceed minRatio. The files share the cost of rewriting a table.
+// bestFiles returns the files with the highest benefit for their cost, or none if that ratio does
+// not exceed minRatio. It tries each prefix of the candidates, whose files share the cost of
+// rewriting a table. It also tries each file alone, since an earlier one may have expensive tables.
 //
-// The garbage that g has found in those tables counts as a benefit, although the plan may keep it.
+// If pushDown is not nil, it adds to the cost, and the files that L0 references are candidates too.
+//
+// The garbage that g has found in the tables counts as a benefit, although the plan may keep it.
 // Tables and blob files could otherwise each keep as much garbage as the whole family may have.
-func (u *blobUsage) bestFiles(v *manifest.Version, g *Garbage, minRatio float64) (best []*manifest.Blob) {
-	files := u.candidates(v)
-	counted := make(map[uint64]bool)
-	var benefit, cost uint64
-	for i, b := range files {
-		total, garbage := u.reclaimed.space(b)
-		benefit += garbage
-		cost += total - garbage
-		for _, t := range u.referrersOf(b.Num) {
-			if !counted[t.Num] {
-				counted[t.Num] = true
-				benefit += g.deadIn(t)
-				cost += t.Size - g.deadIn(t)
-			}
-		}
-		if ratio := float64(benefit) / float64(cost+1); ratio > minRatio {
-			best = files[:i+1]
+func (u *blobUsage) bestFiles(v *manifest.Version, g *Garbage, pushDown *Plan, minRatio float64) (best []*manifest.Blob) {
+	fixedCost := uint64(1) // avoids a division by zero
+	if pushDown != nil {
+		fixedCost += uint64(pushDown.Bytes())
+	}
+	consider := func(files []*manifest.Blob, garbage, total uint64) {
+		if ratio := float64(garbage) / float64(total-garbage+fixedCost); ratio > minRatio {
+			best = files
 			minRatio = ratio
 		}
+	}
+	files := u.candidates(v, pushDown != nil)
+	counted := make(map[uint64]bool)
+	var prefixGarbage, prefixTotal uint64
+	for i, b := range files {
+		total, garbage := u.reclaimed.space(b)
+		prefixGarbage += garbage
+		prefixTotal += total
+		for _, t := range u.referrersOf(b.Num) {
+			dead := g.deadIn(t)
+			garbage += dead
+			total += t.Size
+			if !counted[t.Num] {
+				counted[t.Num] = true
+				prefixGarbage += dead
+				prefixTotal += t.Size
+			}
+		}
+		consider(files[:i+1], prefixGarbage, prefixTotal)
+		consider(files[i:i+1], garbage, total)
 	}
 	return best
 }
 
-// candidates returns the blob files that contain garbage and are referenced only by tables below
-// L0, in ascending order of liveRatio.
-func (u *blobUsage) candidates(v *manifest.Version) (files []*manifest.Blob) {
+// candidates returns the referenced blob files that contain garbage, in ascending order of
+// liveRatio. It omits those that L0 references unless withL0 is true.
+func (u *blobUsage) candidates(v *manifest.Version, withL0 bool) (files []*manifest.Blob) {
 	for num, b := range v.Blobs {
-		if b.GarbageBytes > 0 && !u.referencedFromL0(num) && len(u.referrersOf(num)) > 0 {
+		inL0 := u.referencedFromL0(num)
+		if b.GarbageBytes > 0 && ((inL0 && withL0) || (!inL0 && len(u.referrersOf(num)) > 0)) {
 			files = append(files, b)
 		}
 	}

@@ -44,10 +44,11 @@ func TestBlobGCScript(t *testing.T) {
 			return ""
 		case "pick":
 			garbage := &Garbage{tables: map[uint64]estimate{}}
-			var deadMiB int64 // in each table of the last level
+			var deadMiB, liveMiB int64 // in each table of the last level
 			d.MaybeScanArgs(t, "dead", &deadMiB)
+			d.MaybeScanArgs(t, "live", &liveMiB)
 			for _, table := range v.Levels[bottom] {
-				garbage.tables[table.Num] = estimate{dead: deadMiB << 20}
+				garbage.tables[table.Num] = estimate{dead: deadMiB << 20, live: liveMiB << 20}
 			}
 			plan := PickBlobGC(v, reclaimed, garbage, busy, Options{})
 			if plan == nil {
@@ -121,7 +122,7 @@ func TestPickBlobGCTerminates(t *testing.T) {
 				nextFile++
 				lo := fmt.Appendf(nil, "%02d", 10*i)
 				hi := fmt.Appendf(nil, "%02d", 10*i+9)
-				table := &manifest.Table{Num: nextFile, Size: uint64(draw("size", 1, 1000)),
+				table := &manifest.Table{Num: nextFile, Size: uint64(draw("size", 1, 1000) * (1 + 1000*max(0, draw("large", -3, 1)))),
 					Smallest: ikey.Make(lo, seq, ikey.KindSet), Largest: ikey.Make(hi, seq, ikey.KindSet), SmallestSeq: seq, LargestSeq: seq}
 				table.Stats = manifest.TableStats{Known: true, BlobRefsKnown: draw("known", 0, 3) > 0}
 				for num := uint64(1); num <= uint64(len(blobs)); num++ {
@@ -136,8 +137,9 @@ func TestPickBlobGCTerminates(t *testing.T) {
 				levels[level] = append(levels[level], table)
 			}
 		}
-		hidden := map[uint64][]manifest.BlobRef{} // actual references of the tables that do not list them
-		for _, b := range blobs {
+		hidden := map[uint64][]manifest.BlobRef{}             // actual references of the tables that do not list them
+		for _, num := range slices.Sorted(maps.Keys(blobs)) { // a fixed order makes failures reproducible
+			b := blobs[num]
 			b.GarbageCount = uint64(draw("garbage", 0, 30) * (1 + 10*draw("much", 0, 1)))
 			b.Count += b.GarbageCount
 			b.Bytes, b.GarbageBytes = 100*b.Count, 100*b.GarbageCount
@@ -170,12 +172,29 @@ func TestPickBlobGCTerminates(t *testing.T) {
 			v = applyBlobGCPlan(t, v, plan, hidden, &nextFile)
 		}
 		require.Zero(t, BlobGCDebt(v, reclaimed), "%s", v)
-		if reclaimed.excess(v) > 0 { // only the tables can make it too costly
-			total, garbage := reclaimed.sum(v)
-			cost := total - garbage + uint64(totalBytes(slices.Concat(v.Levels[1:]...)))
-			require.LessOrEqual(t, MaxCostPerByte*garbage, cost+1, "%s", v)
+		if reclaimed.excess(v) > 0 {
+			requireTooCostly(t, v, reclaimed)
 		}
 	})
+}
+
+// requireTooCostly checks that collection is worthwhile neither for all blob files of v together,
+// nor for any single one.
+func requireTooCostly(t *rapid.T, v *manifest.Version, reclaimed Reclaimed) {
+	u := newBlobUsage(v, reclaimed)
+	var pushDown uint64
+	for num, b := range v.Blobs {
+		total, garbage := reclaimed.space(b)
+		cost := total - garbage + uint64(totalBytes(u.referrersOf(num)))
+		if u.referencedFromL0(num) {
+			pushDown = uint64(planPushDown(v, 0, len(v.Levels[0])-1, reasonBlobGC).Bytes())
+			cost += pushDown
+		}
+		require.LessOrEqual(t, MaxCostPerByte*garbage, cost+1, "blob file %d in %s", num, v)
+	}
+	total, garbage := reclaimed.sum(v)
+	cost := total - garbage + uint64(totalBytes(slices.Concat(v.Levels[1:]...))) + pushDown
+	require.LessOrEqual(t, MaxCostPerByte*garbage, cost+1, "%s", v)
 }
 
 // applyBlobGCPlan returns the version that results from running plan on v. It assumes that no entry

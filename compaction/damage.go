@@ -83,9 +83,8 @@ func (d Damage) boundaries(v *manifest.Version) (keys [][]byte) {
 	return keys
 }
 
-// CollectableBlobs returns the version to pass to PickBlobGC, blobGCUrgent and BlobGCDebt. It omits
-// the blob files that cannot be collected: damaged ones, and those that only damaged tables refer
-// to.
+// CollectableBlobs returns the version to pass to PickBlobGC and BlobGCDebt. It omits the blob
+// files that cannot be collected: damaged ones, and those that only damaged tables refer to.
 func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 	if len(d) == 0 || len(v.Blobs) == 0 {
 		return v

@@ -94,12 +94,14 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 	return g
 }
 
-// deadIn returns the bytes of t that a purge would drop.
+// deadIn estimates the bytes of t itself that a purge would drop. estimate.dead includes values in
+// blob files, so the result is limited to the part of t that is not live.
 func (g *Garbage) deadIn(t *manifest.Table) uint64 {
 	if g == nil {
 		return 0
 	}
-	return min(t.Size, uint64(g.tables[t.Num].dead))
+	e := g.tables[t.Num]
+	return uint64(max(0, min(e.dead, int64(t.Size)-e.live)))
 }
 
 func (env *SurveyEnv) estimate(t *manifest.Table, samples []sample) (e estimate) {

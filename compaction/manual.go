@@ -165,7 +165,7 @@ func (m *Manual) sliceBlobs(v *manifest.Version, d Damage, room int64) *Plan {
 	}
 	v = d.CollectableBlobs(v)
 	u := newBlobUsage(v, nil)
-	files := slices.DeleteFunc(u.candidates(v), func(b *manifest.Blob) bool { return b.Num > m.lastBlob })
+	files := slices.DeleteFunc(u.candidates(v, false), func(b *manifest.Blob) bool { return b.Num > m.lastBlob })
 	// Each set of files may need a rewrite of all tables, so a large tree gets large sets.
 	const valuesPerTableByte = 8
 	liveBytes := min(room/2, max(maxRelocateBytes, valuesPerTableByte*m.treeBytes))

@@ -73,6 +73,6 @@ func stepDown(v *manifest.Version, in Input, reason string, limit int64, o Optio
 // garbage, and to the first tables that refer to them.
 func stepRelocation(v *manifest.Version, plan *Plan, limit int64) *Plan {
 	u := newBlobUsage(v, nil)
-	files := slices.DeleteFunc(u.candidates(v), func(b *manifest.Blob) bool { return !plan.RelocateBlobs[b.Num] })
+	files := slices.DeleteFunc(u.candidates(v, false), func(b *manifest.Blob) bool { return !plan.RelocateBlobs[b.Num] })
 	return u.planFirstFiles(v, nil, files, limit/2, limit/2)
 }
