@@ -169,7 +169,12 @@ func (w backgroundWork) FlushMemtables() (err error) {
 		}
 	}
 	task := db.throughput.BeginFlush(groups.bytes(), entries)
-	defer func() { db.throughput.End(task, tableBytes, err) }()
+	defer func() {
+		db.throughput.End(task, tableBytes, err)
+		if err != nil {
+			db.disk.Measure(0, false) // refills the reserve from the discarded outputs
+		}
+	}()
 
 	newest := groups[0]
 	if !db.queue.waitVisible(newest.lastSeq) {

@@ -274,3 +274,47 @@ func TestDiskFillsAtOnce(t *testing.T) {
 		})
 	}
 }
+
+// TestDiskFillsBeforeFlush starts each case with unflushed writes and no space outside the reserve.
+func TestDiskFillsBeforeFlush(t *testing.T) {
+	fill := func(f *walFixture) {
+		f.load(4, 1000, nil)
+		time.Sleep(15500 * time.Millisecond) // frees the spare space, and ends between two maintenance ticks
+		f.mem.SetFree(0)
+	}
+	runWALTest(t, "a failed flush refills the reserve", func(t *testing.T, f *walFixture) {
+		fill(f)
+		f.fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.sst", Err: vfs.ErrInjected, Forever: true})
+		require.ErrorIs(t, f.Flush(), vfs.ErrInjected)
+		synctest.Wait()
+		free, err := f.mem.Free("db")
+		require.NoError(t, err)
+		require.Less(t, free, int64(1<<20), "another program could take this space")
+	})
+	runWALTest(t, "range delete after point deletes have used the reserve", func(t *testing.T, f *walFixture) {
+		fill(f)
+		// The tombstones free nothing, and another program takes the space of the flushed WAL.
+		for _, size := range []int{1000, 0} {
+			var err error
+			for i := 0; err == nil; i++ {
+				require.Less(t, i, 5000)
+				f.mem.SetFree(0)
+				err = f.Delete(append(fmt.Append(nil, "k", i), f.value[:size]...), nil)
+			}
+			require.ErrorIs(t, err, engine.ErrNoSpace)
+		}
+		require.NoError(t, f.DeleteRange([]byte("k"), []byte("l"), nil))
+		time.Sleep(5 * time.Second)
+		require.NoError(t, f.Put(nil, nil, nil))
+	})
+	runWALTest(t, "blob values", func(t *testing.T, f *walFixture) {
+		require.NoError(t, f.Close())
+		f.DB = open(t, "db", &engine.Options{FS: f.fault, MemoryBudget: 1 << 30, MinBlobSize: 1024})
+		fill(f)
+		require.NoError(t, f.DeleteRange([]byte("k"), []byte("k3"), nil))
+		require.NoError(t, f.Flush())
+		require.NotEmpty(t, filesLike(t, f.mem, "db", "*.blob"))
+		require.NoError(t, f.Put(nil, nil, nil))
+		requireAcked(t, f.DB, map[string]string{"k30": string(f.value)}, "after the flush")
+	})
+}
