@@ -7,7 +7,9 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -23,12 +25,18 @@ import (
 
 // TestOpenWhenFlushDoesNotFit loses the reserve, and tries each way out of the full disk.
 func TestOpenWhenFlushDoesNotFit(t *testing.T) {
-	for name, free := range map[string]func(f *walFixture) error{
-		"free space": func(f *walFixture) error {
+	for name, free := range map[string]func(f *walFixture, advised int64) error{
+		"free space": func(f *walFixture, _ int64) error {
 			f.mem.SetCapacity(1 << 40)
 			return f.Flush()
 		},
-		"drop a family": func(f *walFixture) error { return f.DropFamily("old") },
+		"free the advised bytes": func(f *walFixture, advised int64) error {
+			left, err := f.mem.Free("db")
+			f.mem.SetFree(left + advised)
+			// That is enough for deletes and the flush. Puts resume once deletes have freed more.
+			return errors.Join(err, f.Delete([]byte("k0"), nil), f.Flush(), f.DeleteRange([]byte("k101"), []byte("l"), nil))
+		},
+		"drop a family": func(f *walFixture, _ int64) error { return f.DropFamily("old") },
 	} {
 		runWALTest(t, name, func(t *testing.T, f *walFixture) {
 			old, err := f.CreateFamily("old", nil)
@@ -46,8 +54,16 @@ func TestOpenWhenFlushDoesNotFit(t *testing.T) {
 			requireAcked(t, f.DB, map[string]string{"k100": string(f.value)}, "after Open")
 			require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
 			require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
+			require.ErrorIs(t, f.DeleteRange([]byte("k"), []byte("l"), nil), engine.ErrNoSpace)
+			err = f.Delete([]byte("k0"), nil)
+			require.ErrorIs(t, err, engine.ErrNoSpace)
+			advice := regexp.MustCompile(`free (\d+) bytes of disk space, or drop a column family`).FindStringSubmatch(err.Error())
+			require.NotNil(t, advice, "%v", err)
+			advised, err := strconv.ParseInt(advice[1], 10, 64)
+			require.NoError(t, err)
+			require.Less(t, advised, int64(16<<20))
 
-			require.NoError(t, free(f))
+			require.NoError(t, free(f, advised))
 			time.Sleep(3 * time.Second)
 			require.NoError(t, f.Put(nil, nil, nil))
 			require.Less(t, f.walBytes(), int64(4<<20))

@@ -286,7 +286,8 @@ func (s *Accountant) makeSpace(ctx context.Context, n int64, rep []byte) (err er
 		if rangeDeletes {
 			usable += metadataBytes / 2
 		}
-		cannotFlush := usable < needs.flush()
+		missing := needs.flush() - usable
+		cannotFlush := missing > 0
 		var readers *ReaderUsage
 		if !rangeDeletes && (deletes || available >= needs.Put()) { // a rejected put must not pay for a pass over all tables
 			readers = s.User.ReaderUsage()
@@ -299,6 +300,9 @@ func (s *Accountant) makeSpace(ctx context.Context, n int64, rep []byte) (err er
 			err = dberr.Errorf(vfs.ErrNoSpace,
 				"open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; "+
 					"close them or free disk space: no space left on device", available+n)
+		case missing > int64(len(rep)): // a smaller batch may not fit either
+			err = dberr.Errorf(vfs.ErrNoSpace, "deletes need room to flush the memtables, but only %d bytes remain; "+
+				"free %d bytes of disk space, or drop a column family: no space left on device", available+n, missing+metadataBytes)
 		case cannotFlush:
 			err = dberr.Errorf(vfs.ErrNoSpace, "the deletes need %d bytes, but only %d remain; "+
 				"delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)

@@ -1,6 +1,7 @@
 package diskspace
 
 import (
+	"bytes"
 	"errors"
 	"testing"
 
@@ -71,4 +72,13 @@ func TestDiskSpaceClaims(t *testing.T) {
 	release()
 	check(8<<20, true)
 	require.Equal(t, oneTable.needs(0).Put(), s.Reserve.held())
+}
+
+func TestSmallerBatchIsAdvisedOnlyIfItFits(t *testing.T) {
+	flush := oneTable.needs(0).flush()
+	rep := append(make([]byte, batch.HeaderLen), bytes.Repeat([]byte{byte(ikey.KindDelete), 1, 'a'}, 4000)...)
+	for space, advice := range map[int64]string{flush + 128<<10: "delete fewer keys", flush / 2: "drop a column family"} {
+		_, err := diskWithSpace(space, nil).Admit(t.Context(), rep, 4000, wal.PerWrite)
+		require.ErrorContains(t, err, advice)
+	}
 }
