@@ -111,7 +111,7 @@ func fakeResponse(r *api.SessionRequest) *api.SessionResponse {
 }
 
 func (n *fakeNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {
-	return &api.RingResponse{ClusterId: "c1", Epoch: 4, Replicas: 3, Vnodes: 160, Members: n.members}, nil
+	return &api.RingResponse{ClusterId: "c1", Epoch: 4, Replicas: 3, Vnodes: 160, Members: n.members, Node: n.self.Name}, nil
 }
 
 func (n *fakeNode) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
