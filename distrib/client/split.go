@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/big"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -50,23 +50,32 @@ var (
 	shardSuffix       = regexp.MustCompile(`#[0-9]+$`)
 )
 
-func (c *SplitCounter) shardKey(i int) []byte { return fmt.Appendf(nil, "%s#%d", c.key, i) }
+// splitKey manages the layout and the shards of a SplitCounter.
+type splitKey struct {
+	client *Client
+	key    []byte
+
+	cached    atomic.Pointer[layout] // nil if the key was not found, or has not been read
+	refreshAt atomic.Int64           // on the scale of Client.now
+}
+
+func (s *splitKey) shardKey(i int) []byte { return fmt.Appendf(nil, "%s#%d", s.key, i) }
 
 // readLayout reads the layout. The result is zero if the key is absent.
-func (c *SplitCounter) readLayout(ctx context.Context) (layout, error) {
-	if c.client.namespace.Load().IsOrdered() {
-		return layout{}, invalid("key", c.key, errors.New("an ordered namespace would keep all shards on the same replicas: use another namespace"))
+func (s *splitKey) readLayout(ctx context.Context) (layout, error) {
+	if s.client.namespace.Load().IsOrdered() {
+		return layout{}, invalid("key", s.key, errors.New("an ordered namespace would keep all shards on the same replicas: use another namespace"))
 	}
-	if err := c.client.namespace.Load().CheckKey(c.key); err != nil {
-		return layout{}, invalid("key", c.key, err)
+	if err := s.client.namespace.Load().CheckKey(s.key); err != nil {
+		return layout{}, invalid("key", s.key, err)
 	}
-	if err := c.client.namespace.Load().CheckKey(c.shardKey(maxShards - 1)); err != nil {
-		return layout{}, invalid("key", c.key, fmt.Errorf("too long with the suffix #%d of a shard: %w", maxShards-1, err))
+	if err := s.client.namespace.Load().CheckKey(s.shardKey(maxShards - 1)); err != nil {
+		return layout{}, invalid("key", s.key, fmt.Errorf("too long with the suffix #%d of a shard: %w", maxShards-1, err))
 	}
-	if shardSuffix.Match(c.key) {
-		return layout{}, invalid("key", c.key, errors.New("a name that ends in # and a number is reserved for a shard; use another name"))
+	if shardSuffix.Match(s.key) {
+		return layout{}, invalid("key", s.key, errors.New("a name that ends in # and a number is reserved for a shard; use another name"))
 	}
-	item, err := c.client.Get(ctx, c.key, GetOptions{Level: linearizableLevel})
+	item, err := s.client.Get(ctx, s.key, GetOptions{Level: linearizableLevel})
 	if err != nil {
 		return layout{}, err
 	}
@@ -75,28 +84,28 @@ func (c *SplitCounter) readLayout(ctx context.Context) (layout, error) {
 
 // load reads the layout into the cache, after it has finished any delete that is in progress. The
 // result is zero if the key is absent.
-func (c *SplitCounter) load(ctx context.Context) (layout, error) {
+func (s *splitKey) load(ctx context.Context) (layout, error) {
 	for {
-		l, err := c.readLayout(ctx)
-		c.refreshAt.Store(int64(c.client.now() + layoutRefresh))
+		l, err := s.readLayout(ctx)
+		s.refreshAt.Store(int64(s.client.now() + layoutRefresh))
 		switch {
 		case err == nil && l.exists() && !l.deleting:
-			c.cached.Store(&l)
+			s.cached.Store(&l)
 		case err == nil, errors.Is(err, ErrWrongType):
-			c.cached.Store(nil)
+			s.cached.Store(nil)
 		}
 		if !l.deleting {
 			return l, err
 		}
-		if err := c.finishDelete(ctx, l); err != nil {
+		if err := s.finishDelete(ctx, l); err != nil {
 			return layout{}, withOutcome(fmt.Errorf("finish an earlier delete: %w", err), Failed)
 		}
 	}
 }
 
 // verify returns errStaleLayout unless l is the current layout.
-func (c *SplitCounter) verify(ctx context.Context, l layout) error {
-	current, err := c.load(ctx)
+func (s *splitKey) verify(ctx context.Context, l layout) error {
+	current, err := s.load(ctx)
 	if err == nil && current != l {
 		return errStaleLayout
 	}
@@ -105,14 +114,14 @@ func (c *SplitCounter) verify(ctx context.Context, l layout) error {
 
 // withLayout calls do with the cached layout, and again with a newer one for as long as do returns
 // errStaleLayout. If the key is absent, withLayout creates it or returns ErrNotFound.
-func (c *SplitCounter) withLayout(ctx context.Context, create bool, do func(layout) error) error {
-	c.refresh(ctx)
+func (s *splitKey) withLayout(ctx context.Context, create bool, do func(layout) error) error {
+	s.refresh(ctx)
 	for {
 		var l layout
 		var err error
-		if cached := c.cached.Load(); cached != nil {
+		if cached := s.cached.Load(); cached != nil {
 			l = *cached
-		} else if l, err = c.load(ctx); err != nil {
+		} else if l, err = s.load(ctx); err != nil {
 			return err
 		}
 		switch {
@@ -123,7 +132,7 @@ func (c *SplitCounter) withLayout(ctx context.Context, create bool, do func(layo
 		case !create:
 			return ErrNotFound
 		default:
-			if err := c.writeLayout(ctx, l, defaultShards); err != nil {
+			if err := s.writeLayout(ctx, l, defaultShards); err != nil {
 				return withOutcome(err, Failed)
 			}
 		}
@@ -132,9 +141,9 @@ func (c *SplitCounter) withLayout(ctx context.Context, create bool, do func(layo
 
 // refresh reloads the cached layout if that is due. Only one of the concurrent callers waits for
 // it. A failure is ignored, so that writes continue while the layout is unavailable.
-func (c *SplitCounter) refresh(ctx context.Context) {
-	due, now := c.refreshAt.Load(), c.client.now()
-	if c.cached.Load() == nil || int64(now) < due || !c.refreshAt.CompareAndSwap(due, int64(now+layoutRefresh)) {
+func (s *splitKey) refresh(ctx context.Context) {
+	due, now := s.refreshAt.Load(), s.client.now()
+	if s.cached.Load() == nil || int64(now) < due || !s.refreshAt.CompareAndSwap(due, int64(now+layoutRefresh)) {
 		return
 	}
 	wait := layoutRefresh
@@ -143,13 +152,29 @@ func (c *SplitCounter) refresh(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	_, _ = c.load(ctx)
+	_, _ = s.load(ctx)
+}
+
+// create makes sure that the key exists with at least that many shards, and returns their number.
+func (s *splitKey) create(ctx context.Context, shards int) (int, error) {
+	if shards < 1 || shards > maxShards {
+		return 0, invalid("key", s.key, fmt.Errorf("%d shards, want 1 to %d", shards, maxShards))
+	}
+	for {
+		l, err := s.load(ctx)
+		if err != nil || l.shards >= shards {
+			return l.shards, err
+		}
+		if err := s.writeLayout(ctx, l, shards); err != nil {
+			return 0, err
+		}
+	}
 }
 
 // writeLayout tries to replace old, which may be zero, with a layout that has more shards. It
 // returns nil if another client has changed the layout first.
-func (c *SplitCounter) writeLayout(ctx context.Context, old layout, shards int) error {
-	items, err := c.readShards(ctx, old.shards, shards)
+func (s *splitKey) writeLayout(ctx context.Context, old layout, shards int) error {
+	items, err := s.readShards(ctx, old.shards, shards)
 	if err != nil {
 		return err
 	}
@@ -163,17 +188,17 @@ func (c *SplitCounter) writeLayout(ctx context.Context, old layout, shards int) 
 		next, expected = newLayout(), Expected{Absent: true}
 	}
 	next.shards = shards
-	_, err = c.client.CompareAndSwap(ctx, c.key, expected, next.encode(), SwapOptions{})
+	_, err = s.client.CompareAndSwap(ctx, s.key, expected, next.encode(), SwapOptions{})
 	return err
 }
 
 // readShards reads the shards from first up to but excluding end.
-func (c *SplitCounter) readShards(ctx context.Context, first, end int) (items []*Item, err error) {
+func (s *splitKey) readShards(ctx context.Context, first, end int) (items []*Item, err error) {
 	var keys [][]byte
 	for i := first; i < end; i++ {
-		keys = append(keys, c.shardKey(i))
+		keys = append(keys, s.shardKey(i))
 	}
-	for _, r := range c.client.BatchGet(ctx, keys, GetOptions{Level: linearizableLevel}) {
+	for _, r := range s.client.BatchGet(ctx, keys, GetOptions{Level: linearizableLevel}) {
 		if r.Err != nil {
 			return nil, r.Err
 		}
@@ -182,36 +207,32 @@ func (c *SplitCounter) readShards(ctx context.Context, first, end int) (items []
 	return items, nil
 }
 
-// sumShards returns the sum of the shards that are not empty.
-func (c *SplitCounter) sumShards(ctx context.Context, l layout) (*big.Int, error) {
-	items, err := c.readShards(ctx, 0, l.shards)
-	if err != nil {
-		return nil, err
-	}
-	if err := c.verify(ctx, l); err != nil {
-		return nil, err
-	}
-	total := new(big.Int)
-	for _, item := range items {
-		generation, payload, err := decodeShard(item)
+// readAll calls merge with the key and the payload of every shard that is not empty.
+func (s *splitKey) readAll(ctx context.Context, merge func(key, payload []byte) error) error {
+	return s.withLayout(ctx, false, func(l layout) error {
+		items, err := s.readShards(ctx, 0, l.shards)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if generation != l.generation {
-			continue
+		if err := s.verify(ctx, l); err != nil {
+			return err
 		}
-		sum, err := decodeSum(item.Key, payload)
-		if err != nil {
-			return nil, err
+		for _, item := range items {
+			generation, payload, err := decodeShard(item)
+			if err == nil && generation == l.generation {
+				err = merge(item.Key, payload)
+			}
+			if err != nil {
+				return err
+			}
 		}
-		total.Add(total, sum)
-	}
-	return total, nil
+		return nil
+	})
 }
 
 // payload returns the payload of a shard that has just been read, or nil if the shard is empty. It
 // returns errUncommitted if the caller must read the committed value instead.
-func (c *SplitCounter) payload(ctx context.Context, l layout, item *Item) ([]byte, error) {
+func (s *splitKey) payload(ctx context.Context, l layout, item *Item) ([]byte, error) {
 	generation, payload, err := decodeShard(item)
 	switch {
 	case err != nil:
@@ -221,89 +242,84 @@ func (c *SplitCounter) payload(ctx context.Context, l layout, item *Item) ([]byt
 		// operation ID, and several retries may propose different values under one ID.
 		return nil, errUncommitted
 	case generation != l.generation:
-		return nil, c.verify(ctx, l)
+		return nil, s.verify(ctx, l)
 	}
 	return payload, nil
 }
 
-// addToShard atomically adds delta to a shard. The error has the outcome Unknown only if it comes
-// from that write.
-func (c *SplitCounter) addToShard(ctx context.Context, l layout, shard int, delta int64) error {
+// update atomically replaces the payload of a shard with the result of change. The error has the
+// outcome Unknown only if it comes from that write.
+func (s *splitKey) update(ctx context.Context, l layout, shard int, change func(key, payload []byte) ([]byte, error)) error {
 	o := UpdateOptions{Level: linearizableLevel, MaxAttempts: maxShardAttempts, AllowUncommitted: true}
-	_, err := c.client.updateLinearizable(ctx, c.shardKey(shard), func(item *Item) ([]byte, error) {
-		return c.nextValue(ctx, l, item, delta)
+	_, err := s.client.updateLinearizable(ctx, s.shardKey(shard), func(item *Item) ([]byte, error) {
+		return s.nextValue(ctx, l, item, change)
 	}, o)
 	return err
 }
 
-// nextValue returns the value to store in order to add delta to the shard in item.
-func (c *SplitCounter) nextValue(ctx context.Context, l layout, item *Item, delta int64) ([]byte, error) {
-	payload, err := c.payload(ctx, l, item)
-	if err != nil {
-		return nil, err
+// nextValue applies change to the payload of item, and returns the value to store.
+func (s *splitKey) nextValue(ctx context.Context, l layout, item *Item, change func(key, payload []byte) ([]byte, error)) ([]byte, error) {
+	payload, err := s.payload(ctx, l, item)
+	if err == nil {
+		payload, err = change(item.Key, payload)
 	}
-	sum, err := decodeSum(item.Key, payload)
-	if err != nil {
-		return nil, err
-	}
-	if hook := testhooks.From(ctx).BeforeShardWrite; hook != nil {
+	if hook := testhooks.From(ctx).BeforeShardWrite; hook != nil && err == nil {
 		hook()
 	}
-	sum.Add(sum, big.NewInt(delta))
-	return encodeShard(l.generation, sum.Append(nil, 10)), nil
+	return encodeShard(l.generation, payload), err
 }
 
 // remove deletes the layout and all shards.
-func (c *SplitCounter) remove(ctx context.Context) error {
+func (s *splitKey) remove(ctx context.Context) error {
 	for {
-		l, err := c.load(ctx)
+		l, err := s.load(ctx)
 		if err != nil || !l.exists() {
 			return err
 		}
 		marked := l
 		marked.deleting = true
-		swap, err := c.client.CompareAndSwap(ctx, c.key, Expected{Value: l.encode()}, marked.encode(), SwapOptions{})
+		swap, err := s.client.CompareAndSwap(ctx, s.key, Expected{Value: l.encode()}, marked.encode(), SwapOptions{})
 		if err != nil {
 			return err
 		}
 		if swap.Swapped {
-			c.cached.Store(nil)
-			return withOutcome(c.finishDelete(ctx, marked), Unknown)
+			s.cached.Store(nil)
+			return withOutcome(s.finishDelete(ctx, marked), Unknown)
 		}
 	}
 }
 
 // finishDelete deletes the shards of a marked layout, and then the layout. Several clients may do
 // so at the same time.
-func (c *SplitCounter) finishDelete(ctx context.Context, marked layout) error {
-	items, err := c.readShards(ctx, 0, marked.shards)
+func (s *splitKey) finishDelete(ctx context.Context, marked layout) error {
+	items, err := s.readShards(ctx, 0, marked.shards)
 	if err != nil {
 		return err
 	}
 	// If another client has finished first, the items may belong to a new generation.
-	if current, err := c.readLayout(ctx); err != nil || current != marked {
+	if current, err := s.readLayout(ctx); err != nil || current != marked {
 		return err
 	}
 	var deletes errgroup.Group
 	deletes.SetLimit(batchWindow)
 	for _, item := range items {
-		deletes.Go(func() error { return c.deleteShard(ctx, marked, item) })
+		deletes.Go(func() error { return s.deleteShard(ctx, marked, item) })
 	}
 	if err := deletes.Wait(); err != nil {
 		return err
 	}
-	_, err = c.client.DeleteIf(ctx, c.key, Expected{Value: marked.encode()}, SwapOptions{})
+	_, err = s.client.DeleteIf(ctx, s.key, Expected{Value: marked.encode()}, SwapOptions{})
 	return err
 }
 
 // deleteShard deletes a shard that was read while the layout was marked. It leaves a value of the
 // wrong type alone.
-func (c *SplitCounter) deleteShard(ctx context.Context, marked layout, item *Item) error {
+func (s *splitKey) deleteShard(ctx context.Context, marked layout, item *Item) error {
 	if _, _, err := decodeShard(item); err != nil {
 		return nil
 	}
 	for attempt := uint32(1); ; attempt++ {
-		swap, err := c.client.DeleteIf(ctx, item.Key, Expected{Context: item.Context}, SwapOptions{attempt: attempt})
+		swap, err := s.client.DeleteIf(ctx, item.Key, Expected{Context: item.Context}, SwapOptions{attempt: attempt})
 		if err != nil || swap.Swapped {
 			return err
 		}
@@ -317,16 +333,16 @@ func (c *SplitCounter) deleteShard(ctx context.Context, marked layout, item *Ite
 }
 
 // describe names the operation and the split key in err, which may be nil.
-func (c *SplitCounter) describe(op string, err error) error {
+func (s *splitKey) describe(op string, err error) error {
 	if err == nil {
 		return nil
 	}
-	prefix := fmt.Sprintf("counter %s %.64q", op, c.key)
+	prefix := fmt.Sprintf("counter %s %.64q", op, s.key)
 	if errors.Is(err, ErrNotFound) {
 		return fmt.Errorf("%s: %w", prefix, err)
 	}
 	e := toError(err)
-	e.Op, e.Message = "counter "+op, prefix+": "+strings.TrimPrefix(e.Message, fmt.Sprintf("key %q: ", c.key))
+	e.Op, e.Message = "counter "+op, prefix+": "+strings.TrimPrefix(e.Message, fmt.Sprintf("key %q: ", s.key))
 	if !e.Is(ErrOverloaded) { // the other suggestions, such as a weaker level, are for ordinary keys
 		e.Suggestion = ""
 	}

@@ -10,7 +10,6 @@ import (
 	"math/big"
 	"math/rand/v2"
 	"strconv"
-	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -24,37 +23,21 @@ import (
 // A method may send several requests. All are linearizable, and Options.Timeout applies to each. A
 // SplitCounter is safe for concurrent use. Keep it for as long as the counter is in use, because it
 // caches the number of shards. docs/cluster/split-keys.md has the guarantees.
-type SplitCounter struct {
-	client *Client
-	key    []byte
-
-	cached    atomic.Pointer[layout] // nil if the key was not found, or has not been read
-	refreshAt atomic.Int64           // on the scale of Client.now
-}
+type SplitCounter struct{ split *splitKey }
 
 // SplitCounter returns the counter with the given key. The key must be at least 5 bytes shorter
 // than the longest key, and must not end in # and a number. SplitCounter sends no request, and the
 // counter need not exist.
 func (c *Client) SplitCounter(key []byte) *SplitCounter {
-	return &SplitCounter{client: c, key: bytes.Clone(key)}
+	return &SplitCounter{&splitKey{client: c, key: bytes.Clone(key)}}
 }
 
 // Create creates the counter with 1 to 1024 shards, or adds shards if it has fewer. It never
 // removes a shard or changes the value, and it returns the resulting number of shards. Other
 // clients may use the counter meanwhile. Create can be repeated after any error.
 func (c *SplitCounter) Create(ctx context.Context, shards int) (int, error) {
-	if shards < 1 || shards > maxShards {
-		return 0, c.describe("create", invalid("key", c.key, fmt.Errorf("%d shards, want 1 to %d", shards, maxShards)))
-	}
-	for {
-		l, err := c.load(ctx)
-		if err != nil || l.shards >= shards {
-			return l.shards, c.describe("create", err)
-		}
-		if err := c.writeLayout(ctx, l, shards); err != nil {
-			return 0, c.describe("create", err)
-		}
-	}
+	shards, err := c.split.create(ctx, shards)
+	return shards, c.split.describe("create", err)
 }
 
 // shardsPerAdd is the number of shards that Add tries.
@@ -67,25 +50,35 @@ const shardsPerAdd = 3
 // If the error has the outcome Unknown, the increment may have been applied. Pass the error to
 // Retry instead of calling Add again.
 func (c *SplitCounter) Add(ctx context.Context, delta int64) error {
-	err := c.withLayout(ctx, true, func(l layout) (err error) {
+	err := c.split.withLayout(ctx, true, func(l layout) (err error) {
 		first := rand.IntN(l.shards)
 		if pick := testhooks.From(ctx).PickShard; pick != nil {
 			first = pick(l.shards)
 		}
 		for i := range min(shardsPerAdd, l.shards) {
-			err = c.addToShard(ctx, l, (first+i)%l.shards, delta)
+			err = c.split.update(ctx, l, (first+i)%l.shards, addToSum(delta))
 			if !mayTryAnotherShard(err) || ctx.Err() != nil {
 				break
 			}
 		}
 		return err
 	})
-	return c.describe("add", err)
+	return c.split.describe("add", err)
 }
 
 func mayTryAnotherShard(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && e.Outcome == Failed && (e.Is(ErrUnavailable) || e.Is(ErrOverloaded) || e.Is(ErrTimeout))
+}
+
+func addToSum(delta int64) func(key, payload []byte) ([]byte, error) {
+	return func(key, payload []byte) ([]byte, error) {
+		sum, err := decodeSum(key, payload)
+		if err != nil {
+			return nil, err
+		}
+		return sum.Add(sum, big.NewInt(delta)).Append(nil, 10), nil
+	}
 }
 
 // Retry completes an Add of delta that has ended with the outcome Unknown. If it returns nil, the
@@ -101,22 +94,22 @@ func mayTryAnotherShard(err error) bool {
 func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) error {
 	if unknown == nil || unknown.OpID == (distrib.OpID{}) || c.shardOf(unknown.Key) < 0 {
 		err := errors.New("the error does not name an operation on a shard of this counter; after the outcome FAILED, call Add again")
-		return c.describe("retry", invalid("key", c.key, err))
+		return c.split.describe("retry", invalid("key", c.split.key, err))
 	}
-	r := &counterRetry{counter: c, shard: c.shardOf(unknown.Key), id: unknown.OpID, since: unknown.Since}
+	r := &counterRetry{split: c.split, shard: c.shardOf(unknown.Key), id: unknown.OpID, since: unknown.Since}
 	err := r.run(ctx, delta)
 	if err == nil {
 		return nil
 	}
 	e := toError(withOutcome(err, Unknown))
-	e.Key, e.OpID, e.Since = c.shardKey(r.shard), r.id, r.since
-	return c.describe("retry", e)
+	e.Key, e.OpID, e.Since = c.split.shardKey(r.shard), r.id, r.since
+	return c.split.describe("retry", e)
 }
 
 // shardOf returns the number of the shard with the given key, or -1 if there can be none.
 func (c *SplitCounter) shardOf(key []byte) int {
 	i, err := strconv.Atoi(string(key[bytes.LastIndexByte(key, '#')+1:]))
-	if err != nil || i < 0 || i >= maxShards || !bytes.Equal(key, c.shardKey(i)) {
+	if err != nil || i < 0 || i >= maxShards || !bytes.Equal(key, c.split.shardKey(i)) {
 		return -1
 	}
 	return i
@@ -129,27 +122,26 @@ func (c *SplitCounter) shardOf(key []byte) int {
 // shard has aborted that one. All retries of an increment therefore follow the same chain of IDs on
 // the same shard, and the shard applies at most one of them.
 type counterRetry struct {
-	counter *SplitCounter
-	shard   int
-	id      distrib.OpID // the shard has aborted all earlier IDs of the chain
-	since   distrib.Timestamp
+	split *splitKey
+	shard int
+	id    distrib.OpID // the shard has aborted all earlier IDs of the chain
+	since distrib.Timestamp
 }
 
 func (r *counterRetry) run(ctx context.Context, delta int64) error {
-	c := r.counter
-	key := c.shardKey(r.shard)
-	switch status, err := c.client.OpStatus(ctx, key, r.id, r.since); {
+	s, key := r.split, r.split.shardKey(r.shard)
+	switch status, err := s.client.OpStatus(ctx, key, r.id, r.since); {
 	case err != nil, status == Committed:
 		return err
 	case status != Aborted:
 		return &Error{Outcome: Unknown, Reason: api.ReasonHistoryExpired, Message: fmt.Sprintf("shard %q: %s", key, ErrHistoryExpired)}
 	}
 	r.id = nextRetryID(r.id)
-	err := c.withLayout(ctx, false, func(l layout) error {
+	err := s.withLayout(ctx, false, func(l layout) error {
 		if r.shard < l.shards {
 			return r.add(ctx, l, delta)
 		}
-		return cmp.Or(c.verify(ctx, l), ErrNotFound)
+		return cmp.Or(s.verify(ctx, l), ErrNotFound)
 	})
 	if errors.Is(err, ErrNotFound) {
 		return invalid("key", key, errors.New("the counter has no such shard; it may have been deleted since the first attempt"))
@@ -159,18 +151,18 @@ func (r *counterRetry) run(ctx context.Context, delta int64) error {
 
 // add applies the increment under r.id or a later ID of the chain, unless another retry has.
 func (r *counterRetry) add(ctx context.Context, l layout, delta int64) error {
-	c := r.counter
-	item, err := c.client.Get(ctx, c.shardKey(r.shard), GetOptions{Level: linearizableLevel})
+	s := r.split
+	item, err := s.client.Get(ctx, s.shardKey(r.shard), GetOptions{Level: linearizableLevel})
 	if err != nil {
 		return err
 	}
 	for attempt := uint32(1); attempt <= maxShardAttempts; attempt++ {
-		value, err := c.nextValue(ctx, l, item, delta)
+		value, err := s.nextValue(ctx, l, item, addToSum(delta))
 		if err != nil {
 			return err
 		}
 		o := SwapOptions{OpID: r.id, Retried: true, Since: r.since, attempt: attempt, digest: fmt.Appendf(nil, "add %d", delta)}
-		switch swap, err := c.client.CompareAndSwap(ctx, item.Key, item.expectUnchanged(), value, o); {
+		switch swap, err := s.client.CompareAndSwap(ctx, item.Key, item.expectUnchanged(), value, o); {
 		case errors.Is(err, ErrAborted):
 		case err != nil, swap.Swapped:
 			return err
@@ -199,17 +191,20 @@ func isRetryID(id distrib.OpID) bool { return id[6]>>4 == 5 }
 // It matches ErrTooLarge if the sum does not fit in an int64. The counter never wraps around, so a
 // later Add can bring it back into that range.
 func (c *SplitCounter) Value(ctx context.Context) (int64, error) {
-	var total *big.Int
-	err := c.withLayout(ctx, false, func(l layout) (err error) {
-		total, err = c.sumShards(ctx, l)
+	var total big.Int
+	err := c.split.readAll(ctx, func(key, payload []byte) error {
+		sum, err := decodeSum(key, payload)
+		if err == nil {
+			total.Add(&total, sum)
+		}
 		return err
 	})
 	if err == nil && !total.IsInt64() {
-		err = &Error{Key: bytes.Clone(c.key), Outcome: Failed, Reason: api.ReasonTooLarge,
-			Message: fmt.Sprintf("the value %s does not fit in a signed 64-bit integer; add a number of the opposite sign", total)}
+		err = &Error{Key: bytes.Clone(c.split.key), Outcome: Failed, Reason: api.ReasonTooLarge,
+			Message: fmt.Sprintf("the value %s does not fit in a signed 64-bit integer; add a number of the opposite sign", &total)}
 	}
 	if err != nil {
-		return 0, c.describe("get", err)
+		return 0, c.split.describe("get", err)
 	}
 	return total.Int64(), nil
 }
@@ -218,5 +213,5 @@ func (c *SplitCounter) Value(ctx context.Context) (int64, error) {
 // new counter at 0. If the error has the outcome Unknown, the delete may have begun. Call Delete
 // again, or the next client that reads KEY finishes it.
 func (c *SplitCounter) Delete(ctx context.Context) error {
-	return c.describe("delete", c.remove(ctx))
+	return c.split.describe("delete", c.split.remove(ctx))
 }

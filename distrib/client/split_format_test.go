@@ -36,12 +36,12 @@ func TestSplitFormat(t *testing.T) {
 func TestNoWriteBuildsOnAnUncommittedRetry(t *testing.T) {
 	l, item := layout{generation: 1}, itemWith(encodeShard(1, []byte("7")))
 	item.uncommitted = true
-	payload, err := new(SplitCounter).payload(t.Context(), l, item)
+	payload, err := new(splitKey).payload(t.Context(), l, item)
 	require.NoError(t, err)
 	require.Equal(t, "7", string(payload))
 
 	item.Siblings[0].Op = nextRetryID(distrib.OpID{})
-	_, err = new(SplitCounter).payload(t.Context(), l, item)
+	_, err = new(splitKey).payload(t.Context(), l, item)
 	require.ErrorIs(t, err, errUncommitted)
 }
 
