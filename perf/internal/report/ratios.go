@@ -134,7 +134,8 @@ func (t *Text) Ratios(ratios []Ratio) {
 		}
 		m := metricNamed(r.Metric)
 		format := m.format
-		g.Row(names.cell(r.Workload), m.title(r.Op), format(r.Value), r.Best, format(r.Peer), twoDecimals(r.Ratio), twoDecimals(r.Low), twoDecimals(r.High), verdict)
+		g.Row(names.cell(r.Workload), m.title(r.Op), format(r.Value), r.Best, format(r.Peer),
+			twoDecimals(r.Ratio), twoDecimals(r.Low), twoDecimals(r.High), verdict)
 	}
 	t.Table(first.Engine+" compared with the best peer", fmt.Sprintf("ratio within each round, median of %d round(s)", first.Rounds), g)
 }
