@@ -12,8 +12,11 @@ import (
 	"github.com/cambiumdb/cambium/internal/tool/proc"
 )
 
-// These must match the versions in perf/peers/go.mod.
-const etcdVersion, natsVersion = "3.7.3", "2.15.3"
+// The versions that perf/peers/go.mod requires.
+const (
+	etcdVersion = "3.7.5"
+	natsVersion = "2.15.4"
+)
 
 // fairness returns the table of conditions under which each engine is measured.
 func fairness(cfg Config) ([]perfreport.Condition, error) {
