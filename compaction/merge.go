@@ -217,7 +217,7 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 func (m *merge) addGarbage(key ikey.Key, idx blob.Index) {
 	g := m.garbage[idx.File]
 	if g == nil {
-		g = (&blobGarbage{Num: idx.File})
+		g = &blobGarbage{Num: idx.File}
 		if ShouldPunchHoles(m.env.blobFile(idx.File)) {
 			g.dead = &blob.DeadSet{}
 		}

@@ -51,7 +51,7 @@ type CompactionInfo struct {
 	// Reason is why the compaction ran:
 	//
 	//   - "l0files": L0 had too many tables
-	//   - "reads": L0 slowed down many reads
+	//   - "reads": L0 slowed down many seeks
 	//   - "size": a level exceeded its target size
 	//   - "runs": there were too many sorted runs
 	//   - "space": tables held old versions, or were poorly compressed

@@ -25,7 +25,7 @@ const (
 //   - flush the memtables if other databases need the memory;
 //   - shrink the WAL, and free all its spare space if the database is idle;
 //   - resize the reserve, and purge tables if the disk is full;
-//   - schedule compactions that were postponed, or that reads have made due.
+//   - schedule compactions that were postponed, or that seeks have made due.
 func (db *DB) maintenanceLoop() {
 	last, idle := db.visibleSeq.Load(), 0
 	var lastReadOverhead int64

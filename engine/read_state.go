@@ -123,14 +123,14 @@ func (rs *readState) memtables() iter.Seq[*memTable] {
 
 const (
 	// seekOverhead estimates how much each L0 table delays a seek, in bytes of compaction work. A
-	// get is hardly delayed, because a filter lets it skip the table.
+	// get is not charged, because a filter usually lets it skip the table.
 	seekOverhead = 384
-	// minReadOverhead keeps a few reads from compacting a small tree after every flush.
+	// minReadOverhead keeps a few seeks from compacting a small tree after every flush.
 	minReadOverhead = 64 << 20
 )
 
 // chargeSeek adds the overhead of one seek to Family.readOverhead. A compaction would not speed up
-// the reads of an old read state, so they do not count.
+// the seeks of an old read state, so they do not count.
 func (rs *readState) chargeSeek() {
 	if tables := len(rs.version.Levels[0]); tables > 0 && rs == rs.family.readState.Load() {
 		rs.family.readOverhead.Add(int64(tables * seekOverhead))

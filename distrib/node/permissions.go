@@ -163,6 +163,7 @@ func (g grpcServer) RegisterService(desc *grpc.ServiceDesc, impl any) {
 		}
 	}
 	gated := n.gate().Wrap(&guarded)
+	// A stream interceptor cannot check the readiness, because gRPC skips it for unary methods.
 	for i, m := range gated.Streams {
 		name := "/" + desc.ServiceName + "/" + m.StreamName
 		gated.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {

@@ -127,10 +127,7 @@ func TestPlainPuts(t *testing.T) {
 	require.NoError(t, err)
 	run := engineRun{Engine: loadgen.Cambium}
 	for i, mix := range mixes {
-		run.Steps = append(run.Steps, stepResult{
-			Name: mix.Name,
-			Mix:  mix, OK: 1, Throughput: []float64{50, 70, 100}[i],
-		})
+		run.Steps = append(run.Steps, stepResult{Name: mix.Name, Mix: mix, OK: 1, Throughput: []float64{50, 70, 100}[i]})
 	}
 	run.Steps[0].Unsettled, run.Steps[1].Unsettled = new(int64(2)), new(int64(0))
 	r := &report{Config: DefaultConfig(), Runs: []engineRun{run}}

@@ -198,7 +198,7 @@ function jobs(parent, run) {
   const left = (run.phases || []).reduce((n, p) => n + (p.jobs_left_out || 0), 0);
   const color = (j) => REASON[j.kind === "compaction" ? j.reason : j.kind] || "#8d99a6";
   const kinds = [...new Set(all.map((j) => (j.kind === "compaction" ? j.reason : j.kind)))];
-  const names = { flush: "flush of a memtable", move: "moved without rewriting", l0files: "L0 has too many files", reads: "L0 slows down reads", size: "level exceeds its target size", runs: "too many sorted runs", space: "space amplification", tombstones: "mostly deletions", expired: "expired values", snapshot: "versions kept for a closed snapshot", manual: "manual compaction", marked: "marked by RocksDB", values: "blob garbage collection", small: "merge of small files", damage: "damaged table" };
+  const names = { flush: "flush of a memtable", move: "moved without rewriting", l0files: "L0 has too many files", reads: "L0 slows down seeks", size: "level exceeds its target size", runs: "too many sorted runs", space: "space amplification", tombstones: "mostly deletions", expired: "expired values", snapshot: "versions kept for a closed snapshot", manual: "manual compaction", marked: "marked by RocksDB", values: "blob garbage collection", small: "merge of small files", damage: "damaged table" };
   const rows = new Map();
   for (const j of all.sort((p, q) => p.a - q.a)) {
     const id = j.kind === "flush" ? "flush" : `into L${j.to}`;
