@@ -118,8 +118,6 @@ func TestRanges(t *testing.T) {
 	total := 0.0
 	for rng, list := range r.Ranges() {
 		total += rng.Share()
-		require.True(t, rng.Contains(rng.Last))
-		require.False(t, rng.Contains(rng.After))
 		require.Equal(t, list, r.Replicas(rng.Last))
 		next := Token{rng.After.Hi, rng.After.Lo + 1}
 		require.Equal(t, list, r.Replicas(next), "the first token of the range")
@@ -127,10 +125,12 @@ func TestRanges(t *testing.T) {
 	require.InDelta(t, 1, total, 1e-9)
 	whole := Range{Token{5, 5}, Token{5, 5}}
 	require.EqualValues(t, 1, whole.Share())
-	require.True(t, whole.Contains(Token{}))
+	require.Equal(t, []Span{{0, math.MaxUint64}}, whole.Spans())
 	over := Range{Token{math.MaxUint64, 0}, Token{1, 0}}
-	require.True(t, over.Contains(Token{}) && over.Contains(Token{math.MaxUint64, 9}) && !over.Contains(Token{2, 0}))
+	require.Equal(t, []Span{{0, 1}, {math.MaxUint64, math.MaxUint64}}, over.Spans())
 	require.InDelta(t, 2.0/math.Exp2(64), over.Share(), 1e-30)
+	afterEnd := Range{Token{math.MaxUint64, math.MaxUint64}, Token{7, 0}}
+	require.Equal(t, []Span{{0, 7}}, afterEnd.Spans())
 }
 
 // TestLoad checks the load of equally weighted nodes relative to the mean. Tokens are random, so a
@@ -209,7 +209,7 @@ func TestMoves(t *testing.T) {
 		tok := TokenOf(key(i))
 		held := old.IDs(tok)
 		for _, m := range moves {
-			if m.Range.Contains(tok) {
+			if slices.ContainsFunc(m.Range.Spans(), func(s Span) bool { return s.First <= tok.Hi && tok.Hi <= s.Last }) {
 				require.ElementsMatch(t, held, m.From)
 				held = append(without(held, m.Lose), m.Gain...)
 			}

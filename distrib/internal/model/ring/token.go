@@ -6,6 +6,7 @@ import (
 	"crypto/md5"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"math/bits"
 )
 
@@ -58,17 +59,19 @@ func (t Token) Next() Token {
 func (t Token) String() string { return fmt.Sprintf("%016x%016x", t.Hi, t.Lo) }
 
 // Range is the clockwise interval of tokens (After, Last]. If both are equal, it is the whole ring.
+// It describes the placement of keys. Requests and saved state use a Span instead.
 type Range struct{ After, Last Token }
 
-// Contains reports whether t is in r.
-func (r Range) Contains(t Token) bool {
-	switch r.After.Compare(r.Last) {
-	case -1:
-		return t.Compare(r.After) > 0 && t.Compare(r.Last) <= 0
-	case 0:
-		return true
+// Spans returns the smallest spans that contain r: two if r wraps around the ring, and otherwise one.
+func (r Range) Spans() []Span {
+	first := r.After.Next()
+	switch {
+	case r.After == r.Last:
+		return []Span{{Last: math.MaxUint64}}
+	case first.Compare(r.Last) <= 0:
+		return []Span{{First: first.Hi, Last: r.Last.Hi}}
 	}
-	return t.Compare(r.After) > 0 || t.Compare(r.Last) <= 0
+	return []Span{{Last: r.Last.Hi}, {First: first.Hi, Last: math.MaxUint64}}
 }
 
 // Share returns the fraction of the ring that r covers, in (0, 1].

@@ -146,10 +146,8 @@ func computeRoles(old, next *ring.Ring, c *core.Change) (*roles, error) {
 	}
 	r := &roles{incoming: map[uint64][]antientropy.SharedRange{}, sources: map[uint64]bool{}, displaced: map[uint64]bool{}}
 	for _, g := range gains {
-		for _, p := range splitAtWrap(g.Range) {
-			for chunk := range p.Chunks() { // a cluster of one node has a single range
-				r.incoming[g.To] = append(r.incoming[g.To], antientropy.SharedRange{Span: chunk, Nodes: g.From})
-			}
+		for chunk := range g.Chunks() { // a cluster of one node has a single range
+			r.incoming[g.To] = append(r.incoming[g.To], antientropy.SharedRange{Span: chunk, Nodes: g.From})
 		}
 	}
 	for _, m := range moves {

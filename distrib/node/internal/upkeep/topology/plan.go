@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,9 +31,9 @@ type Plan struct {
 
 // rangeGain is a range that node To gains. From lists its old owners, excluding dead nodes.
 type rangeGain struct {
-	To    uint64
-	From  []uint64
-	Range ring.Range
+	ring.Span
+	To   uint64
+	From []uint64
 }
 
 // plannedMove is the total that moves from one node to another. A range with several old owners is
@@ -128,12 +127,14 @@ func computeGains(moves []ring.Move, c *core.Change) (list []rangeGain, err erro
 		if len(alive) == 0 { // the range starts empty
 			continue
 		}
-		for _, id := range m.Gain {
-			list = append(list, rangeGain{To: id, From: alive, Range: m.Range})
-		}
-		for i, id := range alive {
-			if len(m.Lose) > len(m.Gain) && len(alive) > 1 && !slices.Contains(m.Lose, id) {
-				list = append(list, rangeGain{To: id, From: slices.Concat(alive[:i], alive[i+1:]), Range: m.Range})
+		for _, span := range m.Range.Spans() {
+			for _, id := range m.Gain {
+				list = append(list, rangeGain{Span: span, To: id, From: alive})
+			}
+			for i, id := range alive {
+				if len(m.Lose) > len(m.Gain) && len(alive) > 1 && !slices.Contains(m.Lose, id) {
+					list = append(list, rangeGain{Span: span, To: id, From: slices.Concat(alive[:i], alive[i+1:])})
+				}
 			}
 		}
 	}
@@ -195,18 +196,6 @@ func planFromID(t *core.Topology, id string, down func(node uint64) bool) (*Plan
 		return nil, fmt.Errorf("commit: the membership changed, or a node went down or came up, after plan %s was made; plan again", id)
 	}
 	return p, nil
-}
-
-// splitAtWrap converts r to two spans if it wraps around the ring, and to one otherwise.
-func splitAtWrap(r ring.Range) []ring.Span {
-	first := r.After.Next().Hi
-	if r.After == r.Last {
-		return []ring.Span{{Last: math.MaxUint64}}
-	}
-	if r.After.Next().Compare(r.Last) <= 0 {
-		return []ring.Span{{First: first, Last: r.Last.Hi}}
-	}
-	return []ring.Span{{Last: r.Last.Hi}, {First: first, Last: math.MaxUint64}}
 }
 
 // measure records the size of the plan and summarizes it. bytes[i] is the size of the keys and

@@ -200,7 +200,7 @@ func TestShrinkingCopiesToRemainingOwner(t *testing.T) {
 	for _, g := range p.gains {
 		require.EqualValues(t, 1, g.To)
 		require.ElementsMatch(t, []uint64{2, 3}, g.From)
-		share += g.Range.Share()
+		share += g.Share()
 	}
 	require.InDelta(t, 1, share, 1e-9)
 }

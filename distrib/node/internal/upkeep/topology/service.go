@@ -116,8 +116,8 @@ func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
 	bytes := 0
 	elapsed := func() time.Duration { return m.opts.Scheduler.Now().Sub(began) }
 	for i := 0; i < len(gains) && elapsed() < probeTime; i++ {
-		bounds := splitAtWrap(gains[i].Range)[0]
-		page, _ := m.opts.Transport.Keys(ctx, gains[i].From[0], new(antientropy.CopyRequest(bounds.First, bounds.Last))) // a failure only lowers the rate
+		g := gains[i]
+		page, _ := m.opts.Transport.Keys(ctx, g.From[0], new(antientropy.CopyRequest(g.First, g.Last))) // a failure only lowers the rate
 		bytes += core.PageBytes(page.Entries)
 	}
 	if bytes == 0 || elapsed() == 0 {
@@ -140,23 +140,17 @@ func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 }
 
 // sizeOf returns the size of a range according to the first old owner that responds.
-func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, err error) {
+func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, _ error) {
 	var errs []error
 	for _, node := range g.From {
-		bytes, err = 0, nil
-		for _, p := range splitAtWrap(g.Range) {
-			var hashes []core.RangeHash
-			if hashes, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p.First, Last: p.Last, Count: 1}); err != nil {
-				break
-			}
+		hashes, err := m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: g.First, Last: g.Last, Count: 1})
+		if err == nil {
 			for _, h := range hashes {
 				bytes += h.Bytes
 			}
-		}
-		if err == nil {
 			return bytes, nil
 		}
-		errs = append(errs, fmt.Errorf("get size of range %s from %s: %w", g.Range, nameOf(m.topology(), node), err))
+		errs = append(errs, fmt.Errorf("get size of range %016x-%016x from %s: %w", g.First, g.Last, nameOf(m.topology(), node), err))
 	}
 	return 0, errors.Join(errs...)
 }
