@@ -40,11 +40,12 @@ package vclock
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"iter"
 	"slices"
 	"strings"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
 )
 
 // Actor is an issuer of dots: a node, identified by its ring ID, in one epoch of its copy of a key.
@@ -334,11 +335,6 @@ func (c Clock) Append(dst []byte) []byte {
 	return dst
 }
 
-var (
-	errShort        = errors.New("decode clock: input is truncated")
-	errNotCanonical = errors.New("decode clock: encoding is not canonical")
-)
-
 // typicalActors is the initial capacity of a decoded clock. It covers a key's current replicas and
 // a few former ones.
 const typicalActors = 8
@@ -346,69 +342,30 @@ const typicalActors = 8
 // Decode decodes a clock from the start of b and returns the remaining bytes. It accepts only the
 // canonical encoding that Append produces.
 func Decode(b []byte) (c Clock, rest []byte, err error) {
-	d := decoder{rest: b}
-	n := d.count(4)
+	d := decode.Reader{Rest: b}
+	n := d.Count(4)
 	if n > 0 {
 		c.entries = make([]entry, 0, min(n, typicalActors))
 	}
-	for range n {
-		e := entry{Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, Span{Last: d.uvarint()}}
-		for range d.count(2) {
+	for i := 0; i < n && d.Err == nil; i++ {
+		e := entry{Actor{Node: d.Uvarint(), ActorEpoch: d.Uvarint()}, Span{Last: d.Uvarint()}}
+		for range d.Count(2) {
 			before := e.highest()
-			first := before + d.uvarint()
-			last := first + d.uvarint()
+			first := before + d.Uvarint()
+			last := first + d.Uvarint()
 			if first <= before || first-before < 2 || last < first { // no gap, or an overflow
-				d.fail(errNotCanonical)
+				d.Fail("encoding is not canonical")
 				break
 			}
 			e.Beyond = append(e.Beyond, Range{first, last})
 		}
 		if k := len(c.entries); e.highest() == 0 || (k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0) {
-			d.fail(errNotCanonical)
-		}
-		if d.err != nil {
-			return Clock{}, nil, d.err
+			d.Fail("encoding is not canonical")
 		}
 		c.entries = append(c.entries, e)
 	}
-	return c, d.rest, d.err
-}
-
-// decoder reads uvarints and retains the first error.
-type decoder struct {
-	rest []byte
-	err  error
-}
-
-func (d *decoder) fail(err error) {
-	if d.err == nil {
-		d.err = err
+	if d.Err != nil {
+		return Clock{}, nil, fmt.Errorf("decode clock: %w", d.Err)
 	}
-}
-
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.rest)
-	switch {
-	case d.err != nil:
-		return 0
-	case n == 0:
-		d.fail(errShort)
-		return 0
-	case n < 0 || (n > 1 && d.rest[n-1] == 0):
-		d.fail(errNotCanonical)
-		return 0
-	}
-	d.rest = d.rest[n:]
-	return v
-}
-
-// count reads the length of a list whose elements take at least size bytes each. It fails if the
-// remaining input is too short for that many.
-func (d *decoder) count(size int) int {
-	n := d.uvarint()
-	if n > uint64(len(d.rest)/size) {
-		d.fail(errShort)
-		return 0
-	}
-	return int(n)
+	return c, d.Rest, nil
 }

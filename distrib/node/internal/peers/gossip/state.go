@@ -3,9 +3,11 @@ package gossip
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
@@ -39,32 +41,24 @@ func encodeMeta(p core.Peer) []byte {
 	return binary.AppendUvarint(dst, delay)
 }
 
-var errTruncated = errors.New("gossip metadata is truncated")
-
 // parseMeta decodes the output of encodeMeta. It ignores trailing bytes, which a newer version may
 // add.
 func parseMeta(b []byte) (p core.Peer, err error) {
 	if len(b) == 0 || b[0] != metaVersion {
 		return core.Peer{}, errors.New("gossip metadata is from a release outside the compatibility window")
 	}
-	b = b[1:]
+	d := decode.Reader{Rest: b[1:]}
 	s, window := &p.State, ""
 	for _, n := range []*uint64{&p.Node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
-		v, size := binary.Uvarint(b)
-		if size <= 0 {
-			return core.Peer{}, errTruncated
-		}
-		*n, b = v, b[size:]
+		*n = d.Uvarint()
 	}
 	for _, text := range []*string{&window, &s.Release, &s.Problems} {
-		n, size := binary.Uvarint(b)
-		if size <= 0 || n > uint64(len(b)-size) {
-			return core.Peer{}, errTruncated
-		}
-		*text, b = string(b[size:][:n]), b[size:][n:]
+		*text = string(d.Take(d.Count(1)))
 	}
-	delay, _ := binary.Uvarint(b) // 0 if it is missing
-	delay = min(delay, math.MaxUint32)
+	if d.Err != nil {
+		return core.Peer{}, fmt.Errorf("decode gossip metadata: %w", d.Err)
+	}
+	delay := min(d.Uvarint(), math.MaxUint32) // 0 if it is missing
 	s.WriteDelay, s.Slow = time.Duration(delay>>1)*time.Millisecond, delay&1 != 0
 	if p.Node == 0 {
 		return core.Peer{}, errors.New("gossip metadata has the invalid node ID 0")
