@@ -137,7 +137,7 @@ var allowed = map[string][]string{
 	// The benchmark modules.
 	"perf/peers/etcd-peer":   {},
 	"perf/peers/nats-peer":   {},
-	"perf/internal/host":     {"internal/tool/cli", "internal/base/sysinfo"},
+	"perf/internal/host":     {"internal/tool/cli", "internal/base/sysinfo", "internal/base/vfs"},
 	"perf/internal/workload": {"internal/tool/cli", "internal/base/splitmix"},
 	"perf/internal/report":   {"internal/tool/cli", "internal/tool/plot", "internal/tool/results", "perf/internal/host", "perf/internal/workload"},
 	"perf/internal/loadgen": {

@@ -2,10 +2,7 @@ package host
 
 import (
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -54,22 +51,4 @@ func peakRSS() int64 {
 	}
 	kib, _ := sysinfo.Field(b, "VmHWM:")
 	return kib << 10
-}
-
-// DiskUsage returns the disk space allocated to the files under dir. It skips files that are
-// deleted during the walk.
-func DiskUsage(dir string) int64 {
-	var total int64
-	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
-			return nil
-		}
-		if info, err := d.Info(); err == nil {
-			if st, ok := info.Sys().(*syscall.Stat_t); ok {
-				total += st.Blocks * 512
-			}
-		}
-		return nil
-	})
-	return total
 }

@@ -2,10 +2,12 @@ package host
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
 	"github.com/cambiumdb/cambium/internal/base/sysinfo"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 )
 
@@ -75,4 +77,20 @@ func CheckSpace(dir string, live int64) error {
 			dir, name, cli.Bytes(free), cli.Bytes(live), cli.Bytes(need))
 	}
 	return nil
+}
+
+// DiskUsage returns the disk space allocated to the files under dir. It skips files that are
+// deleted during the walk.
+func DiskUsage(dir string) int64 {
+	var total int64
+	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return nil
+		}
+		if info, err := d.Info(); err == nil {
+			total += vfs.Allocated(info)
+		}
+		return nil
+	})
+	return total
 }
