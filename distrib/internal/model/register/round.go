@@ -218,6 +218,17 @@ func (p *Proposer) HandleNoReply(now distrib.Timestamp, node uint64, r *Request,
 	return e
 }
 
+// AwaitAgain takes back HandleNoReply, and returns true if the phase of r is still in progress. The
+// caller must then send r to node. An acceptor may get any request more than once, so that is safe.
+func (p *Proposer) AwaitAgain(node uint64, r *Request) bool {
+	i := p.group.Index(node)
+	if i < 0 || !p.phase.awaits(r.Kind) || r.Ballot != p.ballot || (p.responses[i].state != respLost && p.responses[i].state != respNotSent) {
+		return false
+	}
+	p.responses[i] = response{}
+	return true
+}
+
 func (p *Proposer) handleResponse(now distrib.Timestamp, node uint64, kind RequestKind, ballot Ballot, a response, e *Effects) {
 	i := p.group.Index(node)
 	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.responses[i].state != respPending {

@@ -31,6 +31,7 @@ type paxosCall struct {
 	open        bool
 	held        bool // held back, because the other owners may suffice
 	hedged      bool // was held back, and then sent because another owner was slow
+	bypassed    bool // skipped or abandoned without an answer; see reopenCalls
 	began       time.Time
 	due         time.Time // when to send or resend the request
 	checkAt     time.Time // when to check that the owner is not silent
@@ -88,7 +89,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	for _, s := range list {
 		i := kp.index(s.Node)
 		if skip&(1<<i) != 0 {
-			kp.calls[i] = paxosCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown}
+			kp.calls[i] = paxosCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown, bypassed: true, began: now}
 			missing = append(missing, s)
 			kp.markMissed(s)
 			continue
@@ -385,9 +386,31 @@ func (kp *keyProposer) answeredMask() (mask uint64) {
 	return mask
 }
 
+// reopenCalls sends the bypassed calls whose owners have left skipMask. The round could otherwise
+// fail because of a second owner, although the first one has recovered.
+func (kp *keyProposer) reopenCalls(w *actions) {
+	for i := range kp.calls {
+		call := &kp.calls[i]
+		if !call.bypassed || kp.c.skipMask(&kp.group, kp.answeredMask())&(1<<i) != 0 {
+			continue
+		}
+		call.bypassed = false
+		now := kp.c.Clock.Now()
+		if now.Sub(call.began) < kp.timeout(call.Send) && kp.mutable().AwaitAgain(call.Node, call.Request) {
+			*call = paxosCall{
+				Send: call.Send, state: coordinator.NoAnswer, open: true, began: call.began, checkAt: now.Add(kp.c.pingInterval(call.Node)),
+				outstanding: call.outstanding, sent: call.sent || call.outstanding > 0,
+			}
+			kp.queueSend(w, call)
+		}
+	}
+}
+
 // abandonCall stops waiting for a call, and tells the proposer that no reply will come.
 func (kp *keyProposer) abandonCall(w *actions, call *paxosCall) {
+	kp.reopenCalls(w)
 	call.open = false
+	call.bypassed = call.state == coordinator.NoAnswer
 	kp.markMissed(call.Send)
 	s, sent, now := call.Send, call.sent || call.outstanding > 0, kp.c.opts.HLC.Tick()
 	kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, sent))

@@ -229,6 +229,33 @@ func TestPauseBesideHungDisk(t *testing.T) {
 	}
 }
 
+// TestPausesOfTwoOwners pauses one owner for less than the replica timeout. Another owner pauses
+// too, or is cut off for good. A majority answers in time, so no operation may fail.
+func TestPausesOfTwoOwners(t *testing.T) {
+	const longestPause = time.Second
+	for seed := range testenv.Seeds(t, uint64(200)) {
+		s := newDefaultCluster(t, seed, 3)
+		owners := s.owners("k")
+		for i, n := range owners[1:] {
+			s.after(s.between(0, longestPause), func() {
+				if seed%4 == uint64(i) {
+					s.isolate(n, s.rng.IntN(len(networkFaults)))
+				} else {
+					n.pausedUntil = s.now + s.between(0, longestPause)
+				}
+			})
+		}
+		for s.now < 2*longestPause {
+			op := register.Operation{}
+			if s.rng.IntN(2) == 0 {
+				op = putOp(strings.Repeat("v", []int{1, register.LargeBytes}[s.rng.IntN(2)]))
+			}
+			require.NoError(t, owners[0].operate("k", op).err)
+			s.run(s.between(0, longestPause/5))
+		}
+	}
+}
+
 // slowestFailover cuts off each owner in each way, at a random moment of a stream of writes and
 // reads through all other nodes. It returns the duration of the slowest operation.
 func slowestFailover(t *testing.T, seed uint64) (longest time.Duration) {

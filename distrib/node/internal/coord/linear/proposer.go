@@ -350,6 +350,7 @@ func (kp *keyProposer) onTimer() {
 	now := kp.c.Clock.Now()
 	kp.mu.Lock()
 	kp.timerAt = time.Time{}
+	kp.reopenCalls(&w)
 	for i := range kp.calls {
 		call := &kp.calls[i]
 		switch {
