@@ -62,7 +62,7 @@ func (t Token) String() string { return fmt.Sprintf("%016x%016x", t.Hi, t.Lo) }
 // It describes the placement of keys. Requests and saved state use a Span instead.
 type Range struct{ After, Last Token }
 
-// Spans returns the smallest spans that contain r: two if r wraps around the ring, and otherwise one.
+// Spans returns the smallest spans that contain r. It returns two if r wraps around the ring.
 func (r Range) Spans() []Span {
 	first := r.After.Next()
 	switch {
