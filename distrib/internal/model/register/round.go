@@ -218,8 +218,9 @@ func (p *Proposer) HandleNoReply(now distrib.Timestamp, node uint64, r *Request,
 	return e
 }
 
-// AwaitAgain takes back HandleNoReply, and returns true if the phase of r is still in progress. The
-// caller must then send r to node. An acceptor may get any request more than once, so that is safe.
+// AwaitAgain reverses HandleNoReply if the phase of r is still in progress, and reports whether it
+// did. If so, the caller must send r to node or pass on its reply. A later HandleNoReply must set
+// sent if any attempt may have reached the node.
 func (p *Proposer) AwaitAgain(node uint64, r *Request) bool {
 	i := p.group.Index(node)
 	if i < 0 || !p.phase.awaits(r.Kind) || r.Ballot != p.ballot || (p.responses[i].state != respLost && p.responses[i].state != respNotSent) {

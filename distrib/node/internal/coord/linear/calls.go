@@ -31,7 +31,7 @@ type paxosCall struct {
 	open        bool
 	held        bool // held back, because the other owners may suffice
 	hedged      bool // was held back, and then sent because another owner was slow
-	bypassed    bool // skipped or abandoned without an answer; see reopenCalls
+	bypassed    bool // skipped or abandoned because the owner was in skipMask
 	began       time.Time
 	due         time.Time // when to send or resend the request
 	checkAt     time.Time // when to check that the owner is not silent
@@ -43,8 +43,8 @@ type paxosCall struct {
 }
 
 // planCalls records the proposer's requests in kp.calls, and queues in w those that are to be sent
-// now. It skips the owners in skipMask and returns their requests as missing. Most requests go only
-// to a quorum at first, and are held back from the other owners.
+// now. A new phase skips the owners in skipMask, and planCalls returns their requests as missing.
+// Most requests go only to a quorum at first, and are held back from the other owners.
 func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
 	if len(list) == 0 {
 		return nil
@@ -68,8 +68,10 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 			kp.noCommit = list[0].Request.Decided
 		}
 	}
-	skip := kp.c.skipMask(&kp.group, 0)
-	var held uint64
+	var skip, held uint64
+	if all {
+		skip = kp.skipMask()
+	}
 	var hedge time.Duration
 	switch r := list[0].Request; {
 	case !all:
@@ -272,6 +274,10 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 		l.RecordWrite(began, c.Clock.Now())
 	}
 	if call := kp.findCall(s); call != nil {
+		if call.bypassed { // the reply is late, but still counts
+			call.bypassed = false
+			kp.mutable().AwaitAgain(s.Node, s.Request)
+		}
 		call.open, call.state, call.err = false, coordinator.Acknowledged, nil
 		if !reply.OK {
 			call.preempted = true
@@ -366,7 +372,7 @@ func (kp *keyProposer) markMissed(s register.Send) {
 // quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
 // and no quorum is possible without the owners that have.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
-	answered := kp.answeredMask()
+	answered, _ := kp.callMasks()
 	if kp.group.Quorum(func(i int) bool { return answered&(1<<i) != 0 }) {
 		return false
 	}
@@ -376,25 +382,29 @@ func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	})
 }
 
-// answeredMask returns a bitmask of the owners that have acknowledged or preempted their call.
-func (kp *keyProposer) answeredMask() (mask uint64) {
+// callMasks returns bitmasks of the owners whose calls have ended. An owner has answered if it has
+// acknowledged or preempted its call. A bypassed call has not failed, because it can be reopened.
+func (kp *keyProposer) callMasks() (answered, failed uint64) {
 	for i := range kp.calls {
-		if c := &kp.calls[i]; !c.open && (c.state == coordinator.Acknowledged || c.preempted) {
-			mask |= 1 << i
+		switch c := &kp.calls[i]; {
+		case c.open, c.bypassed, c.Request == nil:
+		case c.state == coordinator.Acknowledged, c.preempted:
+			answered |= 1 << i
+		default:
+			failed |= 1 << i
 		}
 	}
-	return mask
+	return answered, failed
 }
 
-// reopenCalls sends the bypassed calls whose owners have left skipMask. The round could otherwise
-// fail because of a second owner, although the first one has recovered.
+// reopenCalls sends the bypassed calls whose owners have left skipMask. Such an owner has
+// recovered, or the phase cannot end without it.
 func (kp *keyProposer) reopenCalls(w *actions) {
 	for i := range kp.calls {
 		call := &kp.calls[i]
-		if !call.bypassed || kp.c.skipMask(&kp.group, kp.answeredMask())&(1<<i) != 0 {
+		if !call.bypassed || kp.skipMask()&(1<<i) != 0 {
 			continue
 		}
-		call.bypassed = false
 		now := kp.c.Clock.Now()
 		if now.Sub(call.began) < kp.timeout(call.Send) && kp.mutable().AwaitAgain(call.Node, call.Request) {
 			*call = paxosCall{
@@ -408,9 +418,8 @@ func (kp *keyProposer) reopenCalls(w *actions) {
 
 // abandonCall stops waiting for a call, and tells the proposer that no reply will come.
 func (kp *keyProposer) abandonCall(w *actions, call *paxosCall) {
-	kp.reopenCalls(w)
 	call.open = false
-	call.bypassed = call.state == coordinator.NoAnswer
+	kp.reopenCalls(w) // first, or the proposer could find that no quorum is possible
 	kp.markMissed(call.Send)
 	s, sent, now := call.Send, call.sent || call.outstanding > 0, kp.c.opts.HLC.Tick()
 	kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, sent))

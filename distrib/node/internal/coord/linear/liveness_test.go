@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -230,7 +231,7 @@ func TestPauseBesideHungDisk(t *testing.T) {
 }
 
 // TestPausesOfTwoOwners pauses one owner for less than the replica timeout. Another owner pauses
-// too, or is cut off for good. A majority answers in time, so no operation may fail.
+// too, crashes or is cut off. A majority answers in time, so no operation may fail.
 func TestPausesOfTwoOwners(t *testing.T) {
 	const longestPause = time.Second
 	for seed := range testenv.Seeds(t, uint64(200)) {
@@ -238,10 +239,17 @@ func TestPausesOfTwoOwners(t *testing.T) {
 		owners := s.owners("k")
 		for i, n := range owners[1:] {
 			s.after(s.between(0, longestPause), func() {
-				if seed%4 == uint64(i) {
+				switch seed % 6 {
+				case uint64(i):
 					s.isolate(n, s.rng.IntN(len(networkFaults)))
-				} else {
-					n.pausedUntil = s.now + s.between(0, longestPause)
+				case uint64(i) + 2:
+					n.kill()
+				default: // the node is overloaded just before its pause
+					n.refuses = fmt.Errorf("%w: %w", core.ErrOverloaded, core.ErrRefused)
+					s.after(s.between(0, 4*retryDelay), func() {
+						n.refuses = nil
+						n.pausedUntil = s.now + s.between(0, longestPause)
+					})
 				}
 			})
 		}

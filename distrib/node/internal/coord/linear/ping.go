@@ -78,15 +78,22 @@ func (c *Coordinator) downMask(group *register.Group) uint64 {
 	return widen(group, down, silent)
 }
 
-// skipMask returns a bitmask of the replicas that a round does not wait for. It is like downMask,
-// but a quorum must remain, and that quorum must not need a suspect replica, whose disk may hang.
-// The replicas in answered have replied in this phase, so they do not count as suspect.
-func (c *Coordinator) skipMask(group *register.Group, answered uint64) uint64 {
-	down, silent, suspect := c.healthMasks(group)
-	for _, mask := range []uint64{down | silent, down} {
-		if mask == 0 || hasQuorumWithout(group, mask|(suspect&^answered)) {
-			return mask
-		}
+// skipMask returns a bitmask of the replicas that the current phase does not wait for. It is like
+// downMask, but a quorum must remain. That quorum must not need a suspect replica that has yet to
+// answer, because its disk may hang. After a call has failed, the phase may need a silent replica.
+// It does not wait for one that is marked down, so that operations fail quickly during an outage.
+func (kp *keyProposer) skipMask() uint64 {
+	down, silent, suspect := kp.c.healthMasks(&kp.group)
+	if down|silent == 0 {
+		return 0
+	}
+	answered, failed := kp.callMasks()
+	suspect &^= answered
+	switch {
+	case hasQuorumWithout(&kp.group, down|silent|suspect|failed):
+		return down | silent
+	case hasQuorumWithout(&kp.group, down|suspect):
+		return down
 	}
 	return 0
 }

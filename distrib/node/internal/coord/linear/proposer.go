@@ -356,6 +356,7 @@ func (kp *keyProposer) onTimer() {
 		switch {
 		case !call.open:
 		case !now.Before(call.checkAt) && kp.checkOwner(call, now):
+			call.bypassed = true
 			lost = append(lost, call.Send)
 		case now.Before(call.due):
 		case !kp.p.Awaits(call.Node, call.Request):
@@ -425,7 +426,7 @@ func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool)
 	if call.held || !kp.c.pingAndCheckSilent(call.Node) {
 		return false
 	}
-	return canAbandon(&kp.group, call.Node, kp.c.skipMask(&kp.group, kp.answeredMask()))
+	return canAbandon(&kp.group, call.Node, kp.skipMask())
 }
 
 // recordUnanswered samples the latency of owners that have not replied when the call again is due.
