@@ -42,7 +42,7 @@ func TestDecodeContextErrors(t *testing.T) {
 		"context has format version 1, but this release supports only 2": withChecksum(append([]byte{1}, body[1:]...)),
 		`context belongs to a key other than "k"`:                        AppendContext(nil, []byte("other"), seen),
 		"context is corrupt: it has trailing bytes":                      withChecksum(append(bytes.Clone(body), 0)),
-		"context is corrupt: decode clock: unexpected end of data":           withChecksum(body[:len(body)-1]),
+		"context is corrupt: decode clock: unexpected end of data":       withChecksum(body[:len(body)-1]),
 		"context is corrupt: decode clock: encoding is not canonical":    withChecksum(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0)),
 	} {
 		_, err := DecodeContext(key, b)
