@@ -73,6 +73,13 @@ func (v *VersionIndex) unindex(first, last uint64) (hasIndex bool) {
 	return c != nil
 }
 
+// SaveUnindexed makes the result of Recheck survive a crash, once a later write is durable.
+func (v *VersionIndex) SaveUnindexed() error {
+	v.locks.rangeMu.Lock()
+	defer v.locks.rangeMu.Unlock()
+	return v.storeUnindexed(v.unindexedKeys())
+}
+
 // storeUnindexed writes the set of unindexed keys. It needs no fsync, because writes become durable
 // in order.
 func (v *VersionIndex) storeUnindexed(unindexed damage.Keys) error {

@@ -37,8 +37,7 @@ func (n *node) checkCrash(p *process, before *storetest.Mem) {
 	if epoch := max(stored.epoch, stored.fence); epoch > 0 && (n.cached == nil || n.cached.Epoch < epoch) { // no other node may have it
 		n.w.history.violation(n.w, "%s will require epoch %d after a crash, but has not cached that topology", n.name(), epoch)
 	}
-	// The recheck continues after a failed step. Without digests, each start repeats all of it.
-	if p.Repairer != nil && !p.impaired && n.w.digestLeafBytes != 0 {
+	if p.Repairer != nil && n.w.digestLeafBytes != 0 { // without digests, each start repeats the whole recheck
 		n.checkRecheck(p.Data.Versions.Unindexed().Without(unindexedOn(before)))
 	}
 }

@@ -38,7 +38,6 @@ func TestPlantedDisks(t *testing.T) {
 		want   string
 	}{
 		"ceiling":                 {lowerCeiling, func(n *node) { n.w.resumedFarAhead = true }, "has used"},
-		"recheck":                 {skipRecheck, func(n *node) { n.process.impaired = true }, "before checking its versions"},
 		"recheck without digests": {skipRecheck, func(n *node) { n.w.digestLeafBytes = 0 }, "before checking its versions"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
@@ -83,6 +84,11 @@ func (s *Repairer) recheckIfDue(ctx context.Context) error {
 		err = s.updateIndexes(ctx)
 		if ctx.Err() != nil {
 			return err // the next start repeats the step
+		}
+		if err != nil { // the pass continues, and digestLoop retries the unchecked versions
+			if err := s.opts.Data.Versions.SaveUnindexed(); err != nil {
+				return fmt.Errorf("save the unchecked versions: %w", err)
+			}
 		}
 		p.Next = last + 1 // wraps around
 	}
