@@ -80,8 +80,9 @@ func (c *Coordinator) downMask(group *register.Group) uint64 {
 
 // skipMask returns a bitmask of the replicas that the current phase does not wait for. It is like
 // downMask, but a quorum must remain. That quorum must not need a suspect replica that has yet to
-// answer, because its disk may hang. After a call has failed, the phase may need a silent replica.
-// It does not wait for one that is marked down, so that operations fail quickly during an outage.
+// answer, because its disk may hang. If a failed call makes a silent replica necessary, the phase
+// waits for that replica. A failed call never makes the phase wait for a replica that is marked
+// down, so that operations fail quickly during an outage.
 func (kp *keyProposer) skipMask() uint64 {
 	down, silent, suspect := kp.c.healthMasks(&kp.group)
 	if down|silent == 0 {
