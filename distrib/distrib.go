@@ -27,6 +27,11 @@ const (
 	MaxWatchBytes = 16 << 20
 	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes = 10 << 20
+	// MaxTxnKeys is the maximum number of keys in a transaction.
+	MaxTxnKeys = 256
+	// MaxTxnBytes limits the total size of the values that a transaction writes. It also limits that
+	// of the values that its keys have before.
+	MaxTxnBytes = 16 << 20
 
 	// SiblingWarningThreshold is the number of siblings at which nodes and kvctl warn about a key.
 	// So many siblings usually mean that a client keeps writing with an old context.

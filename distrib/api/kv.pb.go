@@ -325,7 +325,7 @@ func (x Failure_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Failure_Outcome.Descriptor instead.
 func (Failure_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{31, 0}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{35, 0}
 }
 
 // Level determines how many nodes must respond to an operation, and which nodes count. The default
@@ -2645,6 +2645,457 @@ func (x *OpStatusResponse) GetStatus() OpStatusResponse_Status {
 	return OpStatusResponse_STATUS_UNSPECIFIED
 }
 
+// TxnRequest is a transaction on 1 to 256 keys of one namespace. Their values may total 16 MiB
+// before the transaction, and so may the values that it writes.
+type TxnRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in GetRequest.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// At most one item for each key.
+	Items []*TxnItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
+	// As in CompareAndSwapRequest. A transaction without writes needs no ID.
+	OpId []byte `protobuf:"bytes,3,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	// As in PutRequest.
+	Since uint64 `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"`
+	// As in PutRequest.
+	Retried bool `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`
+	// Set this in a read-modify-write loop that sends its next transaction at once. If the keys are
+	// contended and nothing is written, the node may then keep holding them for that transaction.
+	// Other operations wait meanwhile, for 100 ms at first and for at most 1.5 s. It needs the
+	// permission to write.
+	KeepKeys bool `protobuf:"varint,6,opt,name=keep_keys,json=keepKeys,proto3" json:"keep_keys,omitempty"`
+	// TxnResponse.turn of the loop's previous transaction, or 0. To give up a turn, send it with
+	// items that only read, and without keep_keys.
+	Turn          uint64 `protobuf:"varint,7,opt,name=turn,proto3" json:"turn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnRequest) Reset() {
+	*x = TxnRequest{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnRequest) ProtoMessage() {}
+
+func (x *TxnRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
+func (*TxnRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *TxnRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *TxnRequest) GetItems() []*TxnItem {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetOpId() []byte {
+	if x != nil {
+		return x.OpId
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *TxnRequest) GetRetried() bool {
+	if x != nil {
+		return x.Retried
+	}
+	return false
+}
+
+func (x *TxnRequest) GetKeepKeys() bool {
+	if x != nil {
+		return x.KeepKeys
+	}
+	return false
+}
+
+func (x *TxnRequest) GetTurn() uint64 {
+	if x != nil {
+		return x.Turn
+	}
+	return 0
+}
+
+// TxnItem is one key of a transaction. Without a condition or a write, it only reads the key.
+type TxnItem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The optional condition, as in CompareAndSwapRequest.
+	//
+	// Types that are valid to be assigned to Expect:
+	//
+	//	*TxnItem_ExpectValue
+	//	*TxnItem_ExpectContext
+	//	*TxnItem_ExpectAbsent
+	//	*TxnItem_ExpectExists
+	Expect isTxnItem_Expect `protobuf_oneof:"expect"`
+	// The optional write. It replaces all siblings.
+	//
+	// Types that are valid to be assigned to Write:
+	//
+	//	*TxnItem_Value
+	//	*TxnItem_Delete
+	Write isTxnItem_Write `protobuf_oneof:"write"`
+	// As in PutRequest. They need value.
+	TtlMs     uint64    `protobuf:"varint,8,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	ExpiresMs int64     `protobuf:"varint,9,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Type      ValueType `protobuf:"varint,10,opt,name=type,proto3,enum=cambium.v1.ValueType" json:"type,omitempty"`
+	// As in CompareAndSwapRequest.
+	ExpectType    ValueType `protobuf:"varint,11,opt,name=expect_type,json=expectType,proto3,enum=cambium.v1.ValueType" json:"expect_type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnItem) Reset() {
+	*x = TxnItem{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnItem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnItem) ProtoMessage() {}
+
+func (x *TxnItem) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnItem.ProtoReflect.Descriptor instead.
+func (*TxnItem) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *TxnItem) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *TxnItem) GetExpect() isTxnItem_Expect {
+	if x != nil {
+		return x.Expect
+	}
+	return nil
+}
+
+func (x *TxnItem) GetExpectValue() []byte {
+	if x != nil {
+		if x, ok := x.Expect.(*TxnItem_ExpectValue); ok {
+			return x.ExpectValue
+		}
+	}
+	return nil
+}
+
+func (x *TxnItem) GetExpectContext() []byte {
+	if x != nil {
+		if x, ok := x.Expect.(*TxnItem_ExpectContext); ok {
+			return x.ExpectContext
+		}
+	}
+	return nil
+}
+
+func (x *TxnItem) GetExpectAbsent() bool {
+	if x != nil {
+		if x, ok := x.Expect.(*TxnItem_ExpectAbsent); ok {
+			return x.ExpectAbsent
+		}
+	}
+	return false
+}
+
+func (x *TxnItem) GetExpectExists() bool {
+	if x != nil {
+		if x, ok := x.Expect.(*TxnItem_ExpectExists); ok {
+			return x.ExpectExists
+		}
+	}
+	return false
+}
+
+func (x *TxnItem) GetWrite() isTxnItem_Write {
+	if x != nil {
+		return x.Write
+	}
+	return nil
+}
+
+func (x *TxnItem) GetValue() []byte {
+	if x != nil {
+		if x, ok := x.Write.(*TxnItem_Value); ok {
+			return x.Value
+		}
+	}
+	return nil
+}
+
+func (x *TxnItem) GetDelete() bool {
+	if x != nil {
+		if x, ok := x.Write.(*TxnItem_Delete); ok {
+			return x.Delete
+		}
+	}
+	return false
+}
+
+func (x *TxnItem) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *TxnItem) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *TxnItem) GetType() ValueType {
+	if x != nil {
+		return x.Type
+	}
+	return ValueType_STRING
+}
+
+func (x *TxnItem) GetExpectType() ValueType {
+	if x != nil {
+		return x.ExpectType
+	}
+	return ValueType_STRING
+}
+
+type isTxnItem_Expect interface {
+	isTxnItem_Expect()
+}
+
+type TxnItem_ExpectValue struct {
+	ExpectValue []byte `protobuf:"bytes,2,opt,name=expect_value,json=expectValue,proto3,oneof"`
+}
+
+type TxnItem_ExpectContext struct {
+	ExpectContext []byte `protobuf:"bytes,3,opt,name=expect_context,json=expectContext,proto3,oneof"`
+}
+
+type TxnItem_ExpectAbsent struct {
+	ExpectAbsent bool `protobuf:"varint,4,opt,name=expect_absent,json=expectAbsent,proto3,oneof"`
+}
+
+type TxnItem_ExpectExists struct {
+	ExpectExists bool `protobuf:"varint,5,opt,name=expect_exists,json=expectExists,proto3,oneof"`
+}
+
+func (*TxnItem_ExpectValue) isTxnItem_Expect() {}
+
+func (*TxnItem_ExpectContext) isTxnItem_Expect() {}
+
+func (*TxnItem_ExpectAbsent) isTxnItem_Expect() {}
+
+func (*TxnItem_ExpectExists) isTxnItem_Expect() {}
+
+type isTxnItem_Write interface {
+	isTxnItem_Write()
+}
+
+type TxnItem_Value struct {
+	// It may be empty.
+	Value []byte `protobuf:"bytes,6,opt,name=value,proto3,oneof"`
+}
+
+type TxnItem_Delete struct {
+	// It must be true.
+	Delete bool `protobuf:"varint,7,opt,name=delete,proto3,oneof"`
+}
+
+func (*TxnItem_Value) isTxnItem_Write() {}
+
+func (*TxnItem_Delete) isTxnItem_Write() {}
+
+type TxnResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All conditions held, and the writes, if any, were applied.
+	Applied bool `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
+	// One for each item, in the same order.
+	Results []*TxnResult `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
+	// The ID of a transaction with writes. The node generates one if the request has none.
+	OpId []byte `protobuf:"bytes,3,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	// If it is not 0, the node keeps holding the keys; see TxnRequest.keep_keys.
+	Turn          uint64 `protobuf:"varint,4,opt,name=turn,proto3" json:"turn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnResponse) Reset() {
+	*x = TxnResponse{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnResponse) ProtoMessage() {}
+
+func (x *TxnResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
+func (*TxnResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *TxnResponse) GetApplied() bool {
+	if x != nil {
+		return x.Applied
+	}
+	return false
+}
+
+func (x *TxnResponse) GetResults() []*TxnResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+func (x *TxnResponse) GetOpId() []byte {
+	if x != nil {
+		return x.OpId
+	}
+	return nil
+}
+
+func (x *TxnResponse) GetTurn() uint64 {
+	if x != nil {
+		return x.Turn
+	}
+	return 0
+}
+
+type TxnResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The item's condition did not hold.
+	Mismatch bool `protobuf:"varint,1,opt,name=mismatch,proto3" json:"mismatch,omitempty"`
+	// The key's version after the transaction. In the response to a retry that finds the transaction
+	// applied, it is 0 for the keys that were only read. It is also 0 if the key has had too many
+	// writes since.
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// The key's contents. It is set for all items if nothing was written, and otherwise for none.
+	Current       *GetResponse `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnResult) Reset() {
+	*x = TxnResult{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnResult) ProtoMessage() {}
+
+func (x *TxnResult) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnResult.ProtoReflect.Descriptor instead.
+func (*TxnResult) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *TxnResult) GetMismatch() bool {
+	if x != nil {
+		return x.Mismatch
+	}
+	return false
+}
+
+func (x *TxnResult) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *TxnResult) GetCurrent() *GetResponse {
+	if x != nil {
+		return x.Current
+	}
+	return nil
+}
+
 // SessionRequest is one operation, or a batch of operations, on a session.
 type SessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2662,6 +3113,8 @@ type SessionRequest struct {
 	//	*SessionRequest_OpStatus
 	//	*SessionRequest_Batch
 	//	*SessionRequest_Reserve
+	//	*SessionRequest_Txn
+	//	*SessionRequest_TxnStatus
 	Op isSessionRequest_Op `protobuf_oneof:"op"`
 	// Allow the node to split a large response into chunks, so that it does not delay the others.
 	AcceptChunks  bool `protobuf:"varint,9,opt,name=accept_chunks,json=acceptChunks,proto3" json:"accept_chunks,omitempty"`
@@ -2671,7 +3124,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	mi := &file_cambium_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +3136,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	mi := &file_cambium_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +3149,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SessionRequest) GetId() uint64 {
@@ -2783,6 +3236,24 @@ func (x *SessionRequest) GetReserve() *ReserveRequest {
 	return nil
 }
 
+func (x *SessionRequest) GetTxn() *TxnRequest {
+	if x != nil {
+		if x, ok := x.Op.(*SessionRequest_Txn); ok {
+			return x.Txn
+		}
+	}
+	return nil
+}
+
+func (x *SessionRequest) GetTxnStatus() *TxnRequest {
+	if x != nil {
+		if x, ok := x.Op.(*SessionRequest_TxnStatus); ok {
+			return x.TxnStatus
+		}
+	}
+	return nil
+}
+
 func (x *SessionRequest) GetAcceptChunks() bool {
 	if x != nil {
 		return x.AcceptChunks
@@ -2823,6 +3294,15 @@ type SessionRequest_Reserve struct {
 	Reserve *ReserveRequest `protobuf:"bytes,10,opt,name=reserve,proto3,oneof"`
 }
 
+type SessionRequest_Txn struct {
+	Txn *TxnRequest `protobuf:"bytes,11,opt,name=txn,proto3,oneof"`
+}
+
+type SessionRequest_TxnStatus struct {
+	// Its result is op_status.
+	TxnStatus *TxnRequest `protobuf:"bytes,12,opt,name=txn_status,json=txnStatus,proto3,oneof"`
+}
+
 func (*SessionRequest_Get) isSessionRequest_Op() {}
 
 func (*SessionRequest_Put) isSessionRequest_Op() {}
@@ -2837,6 +3317,10 @@ func (*SessionRequest_Batch) isSessionRequest_Op() {}
 
 func (*SessionRequest_Reserve) isSessionRequest_Op() {}
 
+func (*SessionRequest_Txn) isSessionRequest_Op() {}
+
+func (*SessionRequest_TxnStatus) isSessionRequest_Op() {}
+
 type SessionBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      []*SessionRequest      `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
@@ -2846,7 +3330,7 @@ type SessionBatch struct {
 
 func (x *SessionBatch) Reset() {
 	*x = SessionBatch{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	mi := &file_cambium_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +3342,7 @@ func (x *SessionBatch) String() string {
 func (*SessionBatch) ProtoMessage() {}
 
 func (x *SessionBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	mi := &file_cambium_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +3355,7 @@ func (x *SessionBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionBatch.ProtoReflect.Descriptor instead.
 func (*SessionBatch) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SessionBatch) GetRequests() []*SessionRequest {
@@ -2896,6 +3380,7 @@ type SessionResponse struct {
 	//	*SessionResponse_Batch
 	//	*SessionResponse_Chunk
 	//	*SessionResponse_Reserve
+	//	*SessionResponse_Txn
 	Result        isSessionResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2903,7 +3388,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[28]
+	mi := &file_cambium_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3400,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[28]
+	mi := &file_cambium_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3413,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SessionResponse) GetId() uint64 {
@@ -3017,6 +3502,15 @@ func (x *SessionResponse) GetReserve() *ReserveResponse {
 	return nil
 }
 
+func (x *SessionResponse) GetTxn() *TxnResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_Txn); ok {
+			return x.Txn
+		}
+	}
+	return nil
+}
+
 type isSessionResponse_Result interface {
 	isSessionResponse_Result()
 }
@@ -3056,6 +3550,10 @@ type SessionResponse_Reserve struct {
 	Reserve *ReserveResponse `protobuf:"bytes,9,opt,name=reserve,proto3,oneof"`
 }
 
+type SessionResponse_Txn struct {
+	Txn *TxnResponse `protobuf:"bytes,10,opt,name=txn,proto3,oneof"`
+}
+
 func (*SessionResponse_Get) isSessionResponse_Result() {}
 
 func (*SessionResponse_Put) isSessionResponse_Result() {}
@@ -3072,6 +3570,8 @@ func (*SessionResponse_Chunk) isSessionResponse_Result() {}
 
 func (*SessionResponse_Reserve) isSessionResponse_Result() {}
 
+func (*SessionResponse_Txn) isSessionResponse_Result() {}
+
 type SessionResponses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Responses     []*SessionResponse     `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
@@ -3081,7 +3581,7 @@ type SessionResponses struct {
 
 func (x *SessionResponses) Reset() {
 	*x = SessionResponses{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[29]
+	mi := &file_cambium_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3593,7 @@ func (x *SessionResponses) String() string {
 func (*SessionResponses) ProtoMessage() {}
 
 func (x *SessionResponses) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[29]
+	mi := &file_cambium_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3606,7 @@ func (x *SessionResponses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponses.ProtoReflect.Descriptor instead.
 func (*SessionResponses) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SessionResponses) GetResponses() []*SessionResponse {
@@ -3129,7 +3629,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[30]
+	mi := &file_cambium_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3141,7 +3641,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[30]
+	mi := &file_cambium_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3154,7 +3654,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Chunk) GetData() []byte {
@@ -3190,7 +3690,9 @@ type Failure struct {
 	//     Read the key and pass its context, or write without a context.
 	//   - TICKET_EXPIRED: the ticket predates a round of tombstone reaping or a change of replicas.
 	//     Reserve again only if no earlier request with the ticket can have been applied.
-	//   - TOO_LARGE: the response, or the siblings in a linearizable operation, exceed a size limit.
+	//   - TOO_LARGE: the response, the siblings in a linearizable operation, or the values that a
+	//     transaction reads, exceed a size limit.
+	//   - UPGRADE_REQUIRED: the request needs kvctl cluster finalize-upgrade.
 	//   - INVALID_ARGUMENT: the request is malformed.
 	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.
 	//
@@ -3221,7 +3723,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[31]
+	mi := &file_cambium_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3233,7 +3735,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[31]
+	mi := &file_cambium_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3246,7 +3748,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Failure) GetCode() uint32 {
@@ -3327,7 +3829,7 @@ type ReplicaState struct {
 
 func (x *ReplicaState) Reset() {
 	*x = ReplicaState{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[32]
+	mi := &file_cambium_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3841,7 @@ func (x *ReplicaState) String() string {
 func (*ReplicaState) ProtoMessage() {}
 
 func (x *ReplicaState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[32]
+	mi := &file_cambium_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3854,7 @@ func (x *ReplicaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaState.ProtoReflect.Descriptor instead.
 func (*ReplicaState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReplicaState) GetNode() string {
@@ -3574,7 +4076,42 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x12STATUS_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tCOMMITTED\x10\x01\x12\x13\n" +
 	"\x0fHISTORY_EXPIRED\x10\x03\x12\v\n" +
-	"\aABORTED\x10\x04\"\xec\x03\n" +
+	"\aABORTED\x10\x04\"\xcb\x01\n" +
+	"\n" +
+	"TxnRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12)\n" +
+	"\x05items\x18\x02 \x03(\v2\x13.cambium.v1.TxnItemR\x05items\x12\x13\n" +
+	"\x05op_id\x18\x03 \x01(\fR\x04opId\x12\x14\n" +
+	"\x05since\x18\x04 \x01(\x04R\x05since\x12\x18\n" +
+	"\aretried\x18\x05 \x01(\bR\aretried\x12\x1b\n" +
+	"\tkeep_keys\x18\x06 \x01(\bR\bkeepKeys\x12\x12\n" +
+	"\x04turn\x18\a \x01(\x04R\x04turn\"\x95\x03\n" +
+	"\aTxnItem\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12#\n" +
+	"\fexpect_value\x18\x02 \x01(\fH\x00R\vexpectValue\x12'\n" +
+	"\x0eexpect_context\x18\x03 \x01(\fH\x00R\rexpectContext\x12%\n" +
+	"\rexpect_absent\x18\x04 \x01(\bH\x00R\fexpectAbsent\x12%\n" +
+	"\rexpect_exists\x18\x05 \x01(\bH\x00R\fexpectExists\x12\x16\n" +
+	"\x05value\x18\x06 \x01(\fH\x01R\x05value\x12\x18\n" +
+	"\x06delete\x18\a \x01(\bH\x01R\x06delete\x12\x15\n" +
+	"\x06ttl_ms\x18\b \x01(\x04R\x05ttlMs\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12)\n" +
+	"\x04type\x18\n" +
+	" \x01(\x0e2\x15.cambium.v1.ValueTypeR\x04type\x126\n" +
+	"\vexpect_type\x18\v \x01(\x0e2\x15.cambium.v1.ValueTypeR\n" +
+	"expectTypeB\b\n" +
+	"\x06expectB\a\n" +
+	"\x05write\"\x81\x01\n" +
+	"\vTxnResponse\x12\x18\n" +
+	"\aapplied\x18\x01 \x01(\bR\aapplied\x12/\n" +
+	"\aresults\x18\x02 \x03(\v2\x15.cambium.v1.TxnResultR\aresults\x12\x13\n" +
+	"\x05op_id\x18\x03 \x01(\fR\x04opId\x12\x12\n" +
+	"\x04turn\x18\x04 \x01(\x04R\x04turn\"t\n" +
+	"\tTxnResult\x12\x1a\n" +
+	"\bmismatch\x18\x01 \x01(\bR\bmismatch\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x121\n" +
+	"\acurrent\x18\x03 \x01(\v2\x17.cambium.v1.GetResponseR\acurrent\"\xd1\x04\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3586,11 +4123,14 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\top_status\x18\a \x01(\v2\x1b.cambium.v1.OpStatusRequestH\x00R\bopStatus\x120\n" +
 	"\x05batch\x18\b \x01(\v2\x18.cambium.v1.SessionBatchH\x00R\x05batch\x126\n" +
 	"\areserve\x18\n" +
-	" \x01(\v2\x1a.cambium.v1.ReserveRequestH\x00R\areserve\x12#\n" +
+	" \x01(\v2\x1a.cambium.v1.ReserveRequestH\x00R\areserve\x12*\n" +
+	"\x03txn\x18\v \x01(\v2\x16.cambium.v1.TxnRequestH\x00R\x03txn\x127\n" +
+	"\n" +
+	"txn_status\x18\f \x01(\v2\x16.cambium.v1.TxnRequestH\x00R\ttxnStatus\x12#\n" +
 	"\raccept_chunks\x18\t \x01(\bR\facceptChunksB\x04\n" +
 	"\x02op\"F\n" +
 	"\fSessionBatch\x126\n" +
-	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\xdd\x03\n" +
+	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\x8a\x04\n" +
 	"\x0fSessionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12+\n" +
 	"\x03get\x18\x02 \x01(\v2\x17.cambium.v1.GetResponseH\x00R\x03get\x12+\n" +
@@ -3600,7 +4140,9 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\afailure\x18\x06 \x01(\v2\x13.cambium.v1.FailureH\x00R\afailure\x124\n" +
 	"\x05batch\x18\a \x01(\v2\x1c.cambium.v1.SessionResponsesH\x00R\x05batch\x12)\n" +
 	"\x05chunk\x18\b \x01(\v2\x11.cambium.v1.ChunkH\x00R\x05chunk\x127\n" +
-	"\areserve\x18\t \x01(\v2\x1b.cambium.v1.ReserveResponseH\x00R\areserveB\b\n" +
+	"\areserve\x18\t \x01(\v2\x1b.cambium.v1.ReserveResponseH\x00R\areserve\x12+\n" +
+	"\x03txn\x18\n" +
+	" \x01(\v2\x17.cambium.v1.TxnResponseH\x00R\x03txnB\b\n" +
 	"\x06result\"M\n" +
 	"\x10SessionResponses\x129\n" +
 	"\tresponses\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\tresponses\"9\n" +
@@ -3643,7 +4185,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x03SET\x10\x02\x12\x0e\n" +
 	"\n" +
 	"SORTED_SET\x10\x03\x12\b\n" +
-	"\x04LIST\x10\x042\xeb\x05\n" +
+	"\x04LIST\x10\x042\xe6\x06\n" +
 	"\x02KV\x126\n" +
 	"\x03Get\x12\x16.cambium.v1.GetRequest\x1a\x17.cambium.v1.GetResponse\x12B\n" +
 	"\aReserve\x12\x1a.cambium.v1.ReserveRequest\x1a\x1b.cambium.v1.ReserveResponse\x126\n" +
@@ -3654,7 +4196,9 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\bBatchPut\x12\x1b.cambium.v1.BatchPutRequest\x1a\x1c.cambium.v1.BatchPutResponse\x12;\n" +
 	"\x04Scan\x12\x17.cambium.v1.ScanRequest\x1a\x18.cambium.v1.ScanResponse0\x01\x12@\n" +
 	"\x05Watch\x12\x18.cambium.v1.WatchRequest\x1a\x19.cambium.v1.WatchResponse(\x010\x01\x12E\n" +
-	"\bOpStatus\x12\x1b.cambium.v1.OpStatusRequest\x1a\x1c.cambium.v1.OpStatusResponse\x12F\n" +
+	"\bOpStatus\x12\x1b.cambium.v1.OpStatusRequest\x1a\x1c.cambium.v1.OpStatusResponse\x126\n" +
+	"\x03Txn\x12\x16.cambium.v1.TxnRequest\x1a\x17.cambium.v1.TxnResponse\x12A\n" +
+	"\tTxnStatus\x12\x16.cambium.v1.TxnRequest\x1a\x1c.cambium.v1.OpStatusResponse\x12F\n" +
 	"\aSession\x12\x1a.cambium.v1.SessionRequest\x1a\x1b.cambium.v1.SessionResponse(\x010\x01B*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
 
 var (
@@ -3670,7 +4214,7 @@ func file_cambium_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_cambium_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_cambium_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                     // 0: cambium.v1.Consistency
 	(ValueType)(0),                       // 1: cambium.v1.ValueType
@@ -3703,13 +4247,17 @@ var file_cambium_v1_kv_proto_goTypes = []any{
 	(*WatchResponse)(nil),                // 28: cambium.v1.WatchResponse
 	(*OpStatusRequest)(nil),              // 29: cambium.v1.OpStatusRequest
 	(*OpStatusResponse)(nil),             // 30: cambium.v1.OpStatusResponse
-	(*SessionRequest)(nil),               // 31: cambium.v1.SessionRequest
-	(*SessionBatch)(nil),                 // 32: cambium.v1.SessionBatch
-	(*SessionResponse)(nil),              // 33: cambium.v1.SessionResponse
-	(*SessionResponses)(nil),             // 34: cambium.v1.SessionResponses
-	(*Chunk)(nil),                        // 35: cambium.v1.Chunk
-	(*Failure)(nil),                      // 36: cambium.v1.Failure
-	(*ReplicaState)(nil),                 // 37: cambium.v1.ReplicaState
+	(*TxnRequest)(nil),                   // 31: cambium.v1.TxnRequest
+	(*TxnItem)(nil),                      // 32: cambium.v1.TxnItem
+	(*TxnResponse)(nil),                  // 33: cambium.v1.TxnResponse
+	(*TxnResult)(nil),                    // 34: cambium.v1.TxnResult
+	(*SessionRequest)(nil),               // 35: cambium.v1.SessionRequest
+	(*SessionBatch)(nil),                 // 36: cambium.v1.SessionBatch
+	(*SessionResponse)(nil),              // 37: cambium.v1.SessionResponse
+	(*SessionResponses)(nil),             // 38: cambium.v1.SessionResponses
+	(*Chunk)(nil),                        // 39: cambium.v1.Chunk
+	(*Failure)(nil),                      // 40: cambium.v1.Failure
+	(*ReplicaState)(nil),                 // 41: cambium.v1.ReplicaState
 }
 var file_cambium_v1_kv_proto_depIdxs = []int32{
 	0,  // 0: cambium.v1.Level.consistency:type_name -> cambium.v1.Consistency
@@ -3732,63 +4280,75 @@ var file_cambium_v1_kv_proto_depIdxs = []int32{
 	12, // 17: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
 	2,  // 18: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
 	11, // 19: cambium.v1.BatchGetRequest.gets:type_name -> cambium.v1.GetRequest
-	33, // 20: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
+	37, // 20: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
 	15, // 21: cambium.v1.BatchPutRequest.puts:type_name -> cambium.v1.PutRequest
-	33, // 22: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
+	37, // 22: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
 	5,  // 23: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
 	26, // 24: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
 	9,  // 25: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
 	1,  // 26: cambium.v1.ScanEntry.type:type_name -> cambium.v1.ValueType
 	5,  // 27: cambium.v1.WatchRequest.level:type_name -> cambium.v1.Level
-	36, // 28: cambium.v1.WatchResponse.failure:type_name -> cambium.v1.Failure
+	40, // 28: cambium.v1.WatchResponse.failure:type_name -> cambium.v1.Failure
 	3,  // 29: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
-	11, // 30: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
-	15, // 31: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
-	17, // 32: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
-	18, // 33: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
-	29, // 34: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
-	32, // 35: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
-	13, // 36: cambium.v1.SessionRequest.reserve:type_name -> cambium.v1.ReserveRequest
-	31, // 37: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
-	12, // 38: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
-	16, // 39: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
-	19, // 40: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
-	30, // 41: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
-	36, // 42: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
-	34, // 43: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
-	35, // 44: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
-	14, // 45: cambium.v1.SessionResponse.reserve:type_name -> cambium.v1.ReserveResponse
-	33, // 46: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
-	4,  // 47: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
-	37, // 48: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
-	12, // 49: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
-	11, // 50: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
-	13, // 51: cambium.v1.KV.Reserve:input_type -> cambium.v1.ReserveRequest
-	15, // 52: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
-	17, // 53: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
-	18, // 54: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
-	20, // 55: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
-	22, // 56: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
-	24, // 57: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
-	27, // 58: cambium.v1.KV.Watch:input_type -> cambium.v1.WatchRequest
-	29, // 59: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
-	31, // 60: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
-	12, // 61: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
-	14, // 62: cambium.v1.KV.Reserve:output_type -> cambium.v1.ReserveResponse
-	16, // 63: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
-	16, // 64: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
-	19, // 65: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
-	21, // 66: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
-	23, // 67: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
-	25, // 68: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
-	28, // 69: cambium.v1.KV.Watch:output_type -> cambium.v1.WatchResponse
-	30, // 70: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
-	33, // 71: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
-	61, // [61:72] is the sub-list for method output_type
-	50, // [50:61] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	32, // 30: cambium.v1.TxnRequest.items:type_name -> cambium.v1.TxnItem
+	1,  // 31: cambium.v1.TxnItem.type:type_name -> cambium.v1.ValueType
+	1,  // 32: cambium.v1.TxnItem.expect_type:type_name -> cambium.v1.ValueType
+	34, // 33: cambium.v1.TxnResponse.results:type_name -> cambium.v1.TxnResult
+	12, // 34: cambium.v1.TxnResult.current:type_name -> cambium.v1.GetResponse
+	11, // 35: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
+	15, // 36: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
+	17, // 37: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
+	18, // 38: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
+	29, // 39: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
+	36, // 40: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
+	13, // 41: cambium.v1.SessionRequest.reserve:type_name -> cambium.v1.ReserveRequest
+	31, // 42: cambium.v1.SessionRequest.txn:type_name -> cambium.v1.TxnRequest
+	31, // 43: cambium.v1.SessionRequest.txn_status:type_name -> cambium.v1.TxnRequest
+	35, // 44: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
+	12, // 45: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
+	16, // 46: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
+	19, // 47: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
+	30, // 48: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
+	40, // 49: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
+	38, // 50: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
+	39, // 51: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
+	14, // 52: cambium.v1.SessionResponse.reserve:type_name -> cambium.v1.ReserveResponse
+	33, // 53: cambium.v1.SessionResponse.txn:type_name -> cambium.v1.TxnResponse
+	37, // 54: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
+	4,  // 55: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
+	41, // 56: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
+	12, // 57: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
+	11, // 58: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
+	13, // 59: cambium.v1.KV.Reserve:input_type -> cambium.v1.ReserveRequest
+	15, // 60: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
+	17, // 61: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
+	18, // 62: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
+	20, // 63: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
+	22, // 64: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
+	24, // 65: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
+	27, // 66: cambium.v1.KV.Watch:input_type -> cambium.v1.WatchRequest
+	29, // 67: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
+	31, // 68: cambium.v1.KV.Txn:input_type -> cambium.v1.TxnRequest
+	31, // 69: cambium.v1.KV.TxnStatus:input_type -> cambium.v1.TxnRequest
+	35, // 70: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
+	12, // 71: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
+	14, // 72: cambium.v1.KV.Reserve:output_type -> cambium.v1.ReserveResponse
+	16, // 73: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
+	16, // 74: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
+	19, // 75: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
+	21, // 76: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
+	23, // 77: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
+	25, // 78: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
+	28, // 79: cambium.v1.KV.Watch:output_type -> cambium.v1.WatchResponse
+	30, // 80: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
+	33, // 81: cambium.v1.KV.Txn:output_type -> cambium.v1.TxnResponse
+	30, // 82: cambium.v1.KV.TxnStatus:output_type -> cambium.v1.OpStatusResponse
+	37, // 83: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
+	71, // [71:84] is the sub-list for method output_type
+	58, // [58:71] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_kv_proto_init() }
@@ -3803,7 +4363,15 @@ func file_cambium_v1_kv_proto_init() {
 		(*CompareAndSwapRequest_ExpectWrittenBy)(nil),
 		(*CompareAndSwapRequest_ExpectExists)(nil),
 	}
-	file_cambium_v1_kv_proto_msgTypes[26].OneofWrappers = []any{
+	file_cambium_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
+		(*TxnItem_ExpectValue)(nil),
+		(*TxnItem_ExpectContext)(nil),
+		(*TxnItem_ExpectAbsent)(nil),
+		(*TxnItem_ExpectExists)(nil),
+		(*TxnItem_Value)(nil),
+		(*TxnItem_Delete)(nil),
+	}
+	file_cambium_v1_kv_proto_msgTypes[30].OneofWrappers = []any{
 		(*SessionRequest_Get)(nil),
 		(*SessionRequest_Put)(nil),
 		(*SessionRequest_Delete)(nil),
@@ -3811,8 +4379,10 @@ func file_cambium_v1_kv_proto_init() {
 		(*SessionRequest_OpStatus)(nil),
 		(*SessionRequest_Batch)(nil),
 		(*SessionRequest_Reserve)(nil),
+		(*SessionRequest_Txn)(nil),
+		(*SessionRequest_TxnStatus)(nil),
 	}
-	file_cambium_v1_kv_proto_msgTypes[28].OneofWrappers = []any{
+	file_cambium_v1_kv_proto_msgTypes[32].OneofWrappers = []any{
 		(*SessionResponse_Get)(nil),
 		(*SessionResponse_Put)(nil),
 		(*SessionResponse_CompareAndSwap)(nil),
@@ -3821,6 +4391,7 @@ func file_cambium_v1_kv_proto_init() {
 		(*SessionResponse_Batch)(nil),
 		(*SessionResponse_Chunk)(nil),
 		(*SessionResponse_Reserve)(nil),
+		(*SessionResponse_Txn)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3828,7 +4399,7 @@ func file_cambium_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_kv_proto_rawDesc), len(file_cambium_v1_kv_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   33,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -56,6 +56,8 @@ const (
 	KV_Scan_FullMethodName           = "/cambium.v1.KV/Scan"
 	KV_Watch_FullMethodName          = "/cambium.v1.KV/Watch"
 	KV_OpStatus_FullMethodName       = "/cambium.v1.KV/OpStatus"
+	KV_Txn_FullMethodName            = "/cambium.v1.KV/Txn"
+	KV_TxnStatus_FullMethodName      = "/cambium.v1.KV/TxnStatus"
 	KV_Session_FullMethodName        = "/cambium.v1.KV/Session"
 )
 
@@ -98,7 +100,16 @@ type KVClient interface {
 	// OpStatus reports whether a linearizable write whose outcome was UNKNOWN has been applied. It
 	// aborts the write if it has not been applied yet.
 	OpStatus(ctx context.Context, in *OpStatusRequest, opts ...grpc.CallOption) (*OpStatusResponse, error)
-	// Session multiplexes single-key operations over one stream. Responses arrive in the order in
+	// Txn applies all of its writes if all of its conditions hold, and otherwise none. It can also
+	// only read. It is strictly serializable with other transactions and linearizable operations. A
+	// condition that does not hold is not an error.
+	//
+	// Until the cluster has version 15, Txn fails with the reason UPGRADE_REQUIRED.
+	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error)
+	// TxnStatus is like OpStatus, for a transaction. It takes the transaction's request. The
+	// conditions may be omitted, and the values may be empty.
+	TxnStatus(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*OpStatusResponse, error)
+	// Session multiplexes single-key operations and transactions over one stream. Responses arrive in the order in
 	// which the operations complete, and either side may batch several into one message.
 	//
 	// The response header "cambium-time" holds the cluster's time, in decimal milliseconds since the
@@ -226,6 +237,26 @@ func (c *kVClient) OpStatus(ctx context.Context, in *OpStatusRequest, opts ...gr
 	return out, nil
 }
 
+func (c *kVClient) Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TxnResponse)
+	err := c.cc.Invoke(ctx, KV_Txn_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) TxnStatus(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*OpStatusResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OpStatusResponse)
+	err := c.cc.Invoke(ctx, KV_TxnStatus_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVClient) Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &KV_ServiceDesc.Streams[2], KV_Session_FullMethodName, cOpts...)
@@ -278,7 +309,16 @@ type KVServer interface {
 	// OpStatus reports whether a linearizable write whose outcome was UNKNOWN has been applied. It
 	// aborts the write if it has not been applied yet.
 	OpStatus(context.Context, *OpStatusRequest) (*OpStatusResponse, error)
-	// Session multiplexes single-key operations over one stream. Responses arrive in the order in
+	// Txn applies all of its writes if all of its conditions hold, and otherwise none. It can also
+	// only read. It is strictly serializable with other transactions and linearizable operations. A
+	// condition that does not hold is not an error.
+	//
+	// Until the cluster has version 15, Txn fails with the reason UPGRADE_REQUIRED.
+	Txn(context.Context, *TxnRequest) (*TxnResponse, error)
+	// TxnStatus is like OpStatus, for a transaction. It takes the transaction's request. The
+	// conditions may be omitted, and the values may be empty.
+	TxnStatus(context.Context, *TxnRequest) (*OpStatusResponse, error)
+	// Session multiplexes single-key operations and transactions over one stream. Responses arrive in the order in
 	// which the operations complete, and either side may batch several into one message.
 	//
 	// The response header "cambium-time" holds the cluster's time, in decimal milliseconds since the
@@ -323,6 +363,12 @@ func (UnimplementedKVServer) Watch(grpc.BidiStreamingServer[WatchRequest, WatchR
 }
 func (UnimplementedKVServer) OpStatus(context.Context, *OpStatusRequest) (*OpStatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method OpStatus not implemented")
+}
+func (UnimplementedKVServer) Txn(context.Context, *TxnRequest) (*TxnResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Txn not implemented")
+}
+func (UnimplementedKVServer) TxnStatus(context.Context, *TxnRequest) (*OpStatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TxnStatus not implemented")
 }
 func (UnimplementedKVServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error {
 	return status.Error(codes.Unimplemented, "method Session not implemented")
@@ -510,6 +556,42 @@ func _KV_OpStatus_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KV_Txn_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TxnRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Txn(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Txn_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Txn(ctx, req.(*TxnRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_TxnStatus_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TxnRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).TxnStatus(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_TxnStatus_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).TxnStatus(ctx, req.(*TxnRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KV_Session_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(KVServer).Session(&grpc.GenericServerStream[SessionRequest, SessionResponse]{ServerStream: stream})
 }
@@ -555,6 +637,14 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "OpStatus",
 			Handler:    _KV_OpStatus_Handler,
+		},
+		{
+			MethodName: "Txn",
+			Handler:    _KV_Txn_Handler,
+		},
+		{
+			MethodName: "TxnStatus",
+			Handler:    _KV_TxnStatus_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -17,6 +17,7 @@ const (
 	ReasonAborted          = "ABORTED"
 	ReasonIDReused         = "ID_REUSED"
 	ReasonTicketExpired    = "TICKET_EXPIRED"
+	ReasonUpgradeRequired  = "UPGRADE_REQUIRED"
 )
 
 // These reasons never appear in a Failure that a node sends over gRPC.

@@ -100,6 +100,7 @@ func (n *Node) registerMetrics() {
 		},
 		ReplicaReads: n.server.Handler.ReplicaReads,
 		ReadReplicas: n.server.Service.ReadReplicas,
+		Transactions: func() observe.Transactions { return observe.Transactions(n.server.Txn.Stats()) },
 		Watches:      func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
 	}
 	if n.cfg.security != nil {

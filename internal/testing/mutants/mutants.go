@@ -175,11 +175,56 @@ const (
 	AssumeRegistersCovered
 )
 
+// Mutants of transactions. Each removes one rule of the protocol. The exploration in package txn
+// detects them, or else the simulator does.
+const (
+	// HoldOnlyWrittenKeys reads the other keys of a transaction without an intent.
+	HoldOnlyWrittenKeys Mutant = AssumeRegistersCovered + 1 + iota
+	// SnapshotIgnoresVersions accepts a read-only transaction whose keys have changed.
+	SnapshotIgnoresVersions
+	// SnapshotReadsOnce omits the second read of a read-only transaction.
+	SnapshotReadsOnce
+	// IntendIgnoresHistory stores an intent for a transaction that was applied or cancelled.
+	IntendIgnoresHistory
+	// CommitIgnoresSlotVersion commits an attempt whose slot has moved on.
+	CommitIgnoresSlotVersion
+	// AbortLeavesSlot releases the keys of an open attempt without moving its slot.
+	AbortLeavesSlot
+	// ReuseUnfinishedSlot overwrites a commit record whose writes may not be resolved.
+	ReuseUnfinishedSlot
+	// RetireUnfinishedSlot deletes a commit record without resolving its writes.
+	RetireUnfinishedSlot
+	// ResolveAnyAttempt ends the intent of another attempt.
+	ResolveAnyAttempt
+	// ResolveLateIntent repeats a write for an intent that a delayed Intend has stored again.
+	ResolveLateIntent
+	// ReplaceOwnIntent lets a duplicate of an Intend store its intent again.
+	ReplaceOwnIntent
+	// PutIgnoresIntent, GetIgnoresIntent and StatusIgnoresIntent do not wait for a key's holder.
+	PutIgnoresIntent
+	GetIgnoresIntent
+	StatusIgnoresIntent
+	// ExpireHeldKey lets the value of a held key expire.
+	ExpireHeldKey
+	// ReapHeldKey reaps an absent key together with its intent.
+	ReapHeldKey
+	// ReplyBeforeResolve reports success although a write has not been resolved.
+	ReplyBeforeResolve
+	// TrustSlotValue judges a repeated commit by the slot's value instead of its history.
+	TrustSlotValue
+	// StatusAsksOneKey reports a transaction as applied as soon as one of its keys does.
+	StatusAsksOneKey
+	// RejectWithoutCancel reports a false condition although an earlier attempt may still commit.
+	RejectWithoutCancel
+	// GetTrustsVerdict answers a waiting get with the record that it found under the intent.
+	GetTrustsVerdict
+)
+
 // Mutants of the engine's logic. Its metamorphic test detects them.
 const (
 	// DropTombstoneAboveLastLevel drops a tombstone without checking the last level for an older
 	// value (badger#2143).
-	DropTombstoneAboveLastLevel Mutant = AssumeRegistersCovered + 1 + iota
+	DropTombstoneAboveLastLevel Mutant = GetTrustsVerdict + 1 + iota
 	// DropRangeTombstoneEarly drops a range tombstone although older data lies below it.
 	DropRangeTombstoneEarly
 	// DropExpiredValue drops an expired value without leaving a tombstone, which uncovers an older
@@ -311,5 +356,26 @@ func (m Mutant) String() string {
 		SkipLogDirSync:              "SkipLogDirSync",
 		SkipTableDirSync:            "SkipTableDirSync",
 		SkipBlockChecksum:           "SkipBlockChecksum",
+		HoldOnlyWrittenKeys:         "HoldOnlyWrittenKeys",
+		SnapshotIgnoresVersions:     "SnapshotIgnoresVersions",
+		SnapshotReadsOnce:           "SnapshotReadsOnce",
+		IntendIgnoresHistory:        "IntendIgnoresHistory",
+		CommitIgnoresSlotVersion:    "CommitIgnoresSlotVersion",
+		AbortLeavesSlot:             "AbortLeavesSlot",
+		ReuseUnfinishedSlot:         "ReuseUnfinishedSlot",
+		RetireUnfinishedSlot:        "RetireUnfinishedSlot",
+		ResolveAnyAttempt:           "ResolveAnyAttempt",
+		ResolveLateIntent:           "ResolveLateIntent",
+		ReplaceOwnIntent:            "ReplaceOwnIntent",
+		PutIgnoresIntent:            "PutIgnoresIntent",
+		GetIgnoresIntent:            "GetIgnoresIntent",
+		StatusIgnoresIntent:         "StatusIgnoresIntent",
+		ExpireHeldKey:               "ExpireHeldKey",
+		ReapHeldKey:                 "ReapHeldKey",
+		ReplyBeforeResolve:          "ReplyBeforeResolve",
+		TrustSlotValue:              "TrustSlotValue",
+		StatusAsksOneKey:            "StatusAsksOneKey",
+		RejectWithoutCancel:         "RejectWithoutCancel",
+		GetTrustsVerdict:            "GetTrustsVerdict",
 	}[m]
 }

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -12,6 +13,10 @@ import (
 const (
 	fieldBatch    protowire.Number = 8 // SessionRequest.batch
 	fieldRequests protowire.Number = 1 // SessionBatch.requests
+
+	fieldTxn       protowire.Number = 11 // SessionRequest.txn
+	fieldTxnStatus protowire.Number = 12 // SessionRequest.txn_status
+	fieldItems     protowire.Number = 2  // TxnRequest.items
 )
 
 // isOp reports whether a field of api.SessionRequest belongs to its oneof.
@@ -26,7 +31,8 @@ func isOp(number protowire.Number) bool {
 //
 // A decoded request can be a hundred times larger than its encoding. Decoding one request at a time
 // lets the server apply its limits before it has allocated memory for the whole batch. EachRequest
-// therefore empties any batch in the requests that it passes to visit.
+// therefore empties any batch in the requests that it passes to visit, and cuts off a transaction
+// after the first item that exceeds its limit.
 func EachRequest(message []byte, visit func(request []byte) error) error {
 	batches, err := finalBatches(message)
 	if err != nil {
@@ -75,18 +81,25 @@ func eachMessage(b []byte, number protowire.Number, visit func([]byte) error) er
 	return nil
 }
 
-// visitShallow calls visit with request, or with a copy whose batches are empty. The generated
-// decoder would allocate all of their requests, and recurse without a limit.
+// visitShallow calls visit with request, or with a copy whose lists are shortened. The generated
+// decoder would allocate all of their elements, and recurse without a limit.
 func visitShallow(request []byte, visit func([]byte) error) error {
 	var shallow []byte // replaces request[:copied]
-	offset, copied := 0, 0
+	offset, copied, items := 0, 0, 0
 	for f, err := range fields(request) {
 		if err != nil {
 			return err
 		}
-		if f.number == fieldBatch && len(f.body) > 0 {
+		kept := f.body
+		switch f.number {
+		case fieldBatch:
+			kept = nil
+		case fieldTxn, fieldTxnStatus:
+			kept = limitItems(f.body, &items)
+		}
+		if len(kept) < len(f.body) {
 			shallow = append(shallow, request[copied:offset]...)
-			shallow = protowire.AppendBytes(protowire.AppendTag(shallow, fieldBatch, protowire.BytesType), nil)
+			shallow = protowire.AppendBytes(protowire.AppendTag(shallow, f.number, protowire.BytesType), kept)
 			copied = offset + len(f.raw)
 		}
 		offset += len(f.raw)
@@ -95,4 +108,23 @@ func visitShallow(request []byte, visit func([]byte) error) error {
 		request = append(shallow, request[copied:]...)
 	}
 	return visit(request)
+}
+
+// limitItems returns the part of an encoded api.TxnRequest that ends with at most one item too many.
+// items counts the items of all parts of a request, because protobuf merges them.
+func limitItems(txn []byte, items *int) []byte {
+	end := 0
+	for f, err := range fields(txn) {
+		if err != nil { // the decoder stops there too
+			break
+		}
+		if f.number == fieldItems {
+			*items++
+		}
+		if *items > distrib.MaxTxnKeys+1 {
+			return txn[:end]
+		}
+		end += len(f.raw)
+	}
+	return txn
 }

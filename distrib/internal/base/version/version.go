@@ -28,8 +28,9 @@ const (
 	Unnumbered = 11
 	// First is the version of the first release. No release can upgrade earlier data.
 	First = 13
-	// newest is the highest version that this source implements. It has the same formats as
-	// version 14, that of release 0.3.0.
+	// Transactions is the first version with intents and slots. Release 0.3.0 has version 14.
+	Transactions = 15
+	// newest is the highest version that this source implements.
 	newest = 15
 )
 

@@ -53,7 +53,7 @@ func (s *State) classifyFailure(f *api.Failure, retried bool) Verdict {
 	}
 	switch f.GetReason() {
 	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings,
-		api.ReasonUnimplemented, api.ReasonTicketExpired:
+		api.ReasonUnimplemented, api.ReasonTicketExpired, api.ReasonUpgradeRequired:
 		if s.readOnly { // there is no need to wait for the other attempts
 			return Aborted
 		}

@@ -288,7 +288,7 @@ func (t *Topology) UnconfirmedReuse(next *Topology) string {
 // dropped. It is false for a namespace that a later topology has created.
 func (t *Topology) IsOrphan(stored []byte) bool {
 	name, generation, _, prefixed := parseStored(stored)
-	if !prefixed || generation >= t.NamespaceDrops {
+	if !prefixed || generation >= t.NamespaceDrops || IsSlot(stored) {
 		return false
 	}
 	if i, ok := t.Namespaces.search(string(name)); ok {

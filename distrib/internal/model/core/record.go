@@ -303,7 +303,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 		d.Fail("a tombstone has a value")
 	case v.Dropped && (n > 0 || v.Deleted || v.Expires == 0):
 		d.Fail("a dropped value has bytes, is a tombstone or has no expiry time")
-	case flags&flagExternal != 0 && (n <= d.maxInline || n > distrib.MaxValueBytes):
+	case flags&flagExternal != 0 && (n <= d.maxInline || n > MaxStoreValueBytes): // a slot can exceed distrib.MaxValueBytes
 		d.Fail("a separately stored value has an invalid length")
 	case flags&flagExternal != 0:
 		d.externalLen = int(n)

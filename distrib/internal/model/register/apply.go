@@ -24,6 +24,14 @@ const (
 	// Barrier is like Get, but always decides a value. Afterwards no earlier proposal is in doubt,
 	// and the value includes the eventual writes that a quorum has reported.
 	Barrier
+	// Intend stores Txn.Intent and returns the key's record. Until the intent ends, the register
+	// does not change the record, and other operations get the verdict Held.
+	Intend
+	// Resolve ends the intent of an attempt that has committed, and stores Value in place of the
+	// versions in Context. Version is the version that the attempt has read.
+	Resolve
+	// Release ends an attempt's intent without a write.
+	Release
 )
 
 // Condition is the precondition of a Put.
@@ -45,6 +53,8 @@ const (
 	// IfWritten requires that the key has exactly one version, written by the operation whose ID is
 	// in Expect. The version may be a tombstone.
 	IfWritten
+	// IfVersion requires that the key's version is Operation.Version.
+	IfVersion
 )
 
 // Operation is one client operation on a key.
@@ -54,7 +64,9 @@ type Operation struct {
 	If      Condition
 	Expect  []byte       // for IfValue and IfWritten
 	Context vclock.Clock // for IfContextDescends
+	Version uint64       // for IfVersion
 	Value   distrib.Value
+	Txn     *TxnStep // set exactly for Intend, Resolve and Release
 	// ExpectType is the type of Expect, for IfValue.
 	ExpectType distrib.Type
 	// Checksum identifies the request of a Put, and is the same in all attempts. It distinguishes a
@@ -86,6 +98,11 @@ type Operation struct {
 	// Continuation means that the operation belongs to a command that has been admitted, so the
 	// receiving node must not shed it.
 	Continuation bool
+	// IgnoreIntent makes a Get return the record of a held key. The Get is then not linearizable,
+	// because the holder may have committed.
+	IgnoreIntent bool
+	// OmitValues removes the bytes of the values from the result. It needs cluster version 15.
+	OmitValues bool
 
 	// Earliest and Latest bound the time at which the operation reached the proposer's node, in
 	// Unix milliseconds. The values that have expired by Earliest are expired for this operation.
@@ -96,6 +113,17 @@ type Operation struct {
 // HasCollection reports whether o writes or expects a collection.
 func (o *Operation) HasCollection() bool {
 	return o.Value.Type != distrib.TypeString || o.ExpectType != distrib.TypeString
+}
+
+// writeID returns the ID of the write that o performs or asks about, or zero.
+func (o *Operation) writeID() distrib.OpID {
+	switch {
+	case o.Kind == Put, o.Kind == OpStatus:
+		return o.ID
+	case o.Txn != nil:
+		return o.Txn.ID
+	}
+	return distrib.OpID{}
 }
 
 // isRead reports whether a proposer that knows the latest value may be able to answer o without a
@@ -136,13 +164,16 @@ const (
 	Uncommitted
 	// Withheld means that a forwarded operation needs AllowLargeRecord. The outcome is Failed.
 	Withheld
+	// Held means that nothing was done, because a transaction holds the key. The caller must submit
+	// the operation again when Result.Intent has ended.
+	Held
 )
 
 // String returns the verdict's name.
 func (v Verdict) String() string {
 	return [...]string{
 		"done", "already-applied", "mismatch", "siblings", "bad-context", "id-reused",
-		"aborted", "too-large", "history-expired", "history-full", "uncommitted", "withheld",
+		"aborted", "too-large", "history-expired", "history-full", "uncommitted", "withheld", "held",
 	}[v]
 }
 
@@ -154,11 +185,14 @@ type Result struct {
 	// Record is the key's record after the operation.
 	Record core.Record
 	// Version is the key's version after the operation. For the verdict AlreadyApplied it is the
-	// version that the write created. Only OpStatus reports 0 if the history no longer shows it.
+	// version that the write created. A Put fails if the history no longer shows it, and the other
+	// operations report 0.
 	// For the verdict Uncommitted it is 0.
 	Version uint64
 	// WithheldBytes is the size of the key's record, for the verdict Withheld.
 	WithheldBytes uint64
+	// Intent is the key's intent after the operation, or nil. It is not encoded.
+	Intent *Intent
 
 	changed bool // the operation modified the value
 }
@@ -169,12 +203,16 @@ type Result struct {
 func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results []Result, changed bool) {
 	next = v
 	for i := range ops {
-		expired, reset := next.expire(ops[i].Earliest), next.resetFutureEvictions(ops[i].Latest)
+		expired := next.expire(ops[i].Earliest)
+		reset := next.resetFutureEvictions(ops[i].Latest)
 		verdict, did := next.apply(&ops[i], max(at, ops[i].Since))
 		changed = changed || expired || reset || did || ops[i].Kind == Barrier
-		r := Result{Op: ops[i].ID, Outcome: OK, Verdict: verdict, Record: next.Record, Version: next.Version, changed: did}
+		r := Result{Op: ops[i].ID, Outcome: OK, Verdict: verdict, Record: next.Record, Version: next.Version, Intent: next.Intent, changed: did}
 		if verdict == AlreadyApplied {
-			r.Version = next.versionOf(ops[i].ID)
+			r.Version = next.versionOf(ops[i].writeID())
+		}
+		if ops[i].OmitValues {
+			r.Record = withoutValues(r.Record)
 		}
 		if ops[i].Kind == Put {
 			// Without its history entry, the write's version and checksum are unknown.
@@ -196,11 +234,24 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 	return next, results, changed
 }
 
+func withoutValues(record core.Record) core.Record {
+	record = slices.Clone(record)
+	for i := range record {
+		record[i].Value.Data = nil
+	}
+	return record
+}
+
 // expire replaces the versions that have expired at now, in Unix milliseconds, with tombstones.
 // Expiry thus goes through consensus, and a reader with a slower clock cannot see the value again.
 // A tombstone keeps the value's timestamp, so that it loses against a concurrent eventual write
 // under last-write-wins just as the value did.
+//
+// A held key does not expire, because its holder may commit a write that depends on the value.
 func (v *Value) expire(now int64) (changed bool) {
+	if v.Intent != nil && !mutants.Enabled(mutants.ExpireHeldKey) {
+		return false
+	}
 	for _, s := range v.Record {
 		if s.Value.Deleted || !s.Value.Expired(now) {
 			continue
@@ -212,17 +263,26 @@ func (v *Value) expire(now int64) (changed bool) {
 }
 
 func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
+	id := o.writeID()
+	hasID := id != distrib.OpID{} && (o.Kind != Intend || !mutants.Enabled(mutants.IntendIgnoresHistory))
 	switch {
+	case o.EndsIntent():
+		return v.endIntent(o)
+	// These verdicts precede Held, because a caller that gives up on a held key reports a failure.
+	case hasID && v.cancelled(id):
+		return Aborted, false
+	case hasID && o.Kind != OpStatus && v.appliedOther(id, o.Checksum):
+		return IDReused, v.extendEntry(id, o.Since)
+	case hasID && v.knowsOp(id):
+		return AlreadyApplied, false
+	case o.waitsFor(v.Intent):
+		return Held, false
 	case o.Kind == Get, o.Kind == Barrier:
 		return Done, false
-	case v.cancelled(o.ID):
-		return Aborted, false
-	case o.Kind == Put && v.appliedOther(o):
-		return IDReused, v.extendEntry(o)
-	case v.knowsOp(o.ID):
-		return AlreadyApplied, false
-	case v.mayHaveForgotten(o):
+	case hasID && v.mayHaveForgotten(id, o.Since):
 		return HistoryExpired, false
+	case o.Kind == Intend:
+		return v.intend(o, at)
 	case o.Kind == OpStatus && mutants.Enabled(mutants.AbortWithoutCancel):
 		return Aborted, false
 	case o.Kind == OpStatus:
@@ -306,6 +366,8 @@ func (v *Value) checkCondition(o *Operation) Verdict {
 		})
 	case IfWritten:
 		ok = len(seen) == 1 && bytes.Equal(seen[0].Op[:], o.Expect)
+	case IfVersion:
+		ok = v.Version == o.Version
 	}
 	if !ok {
 		return Mismatch

@@ -16,7 +16,8 @@ import (
 //	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]
 //	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ data ‖ [value]
 //	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
-//	            checksum:4 ‖ attempt ‖ context ‖ expect ‖ data ‖ [expectType:1 ‖ type:1]
+//	            checksum:4 ‖ [keyVersion] ‖ [txnID:16 ‖ intent] ‖ attempt ‖ context ‖ expect ‖
+//	            data ‖ [expectType:1 ‖ type:1]
 //	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ keyVersion ‖ record
 //	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
 //	lagging   = version:1 ‖ count ‖ index..
@@ -24,7 +25,8 @@ import (
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
 // holds a value, and Omitted is not set. data is a byte string that is empty, or holds an encoded
 // record in a reply and an encoded value in a decision. An operation has types only if one of them
-// is a collection.
+// is a collection. It has keyVersion only if it uses one, and txnID only if it is a step of a
+// transaction. The highest bit of its kind stands for OmitValues.
 const wireVersion = 4
 
 // headerBytes is the buffer space to reserve for the fields of a message or state other than the
@@ -49,6 +51,11 @@ const (
 	flagLargeRecord   = flagCopied  // operation
 	flagLearned       = flagDeleted // reply
 	flagOmitData      = flagRetried // request and reply
+	flagIgnoreIntent  = flagRetried // Get, in which release 0.3.0 ignores it
+	flagIntends       = flagOmitted // request
+	flagResolves      = flagValue   // request
+
+	kindOmitValues = 0x80
 )
 
 func appendBytes(dst, b []byte) []byte {
@@ -70,7 +77,8 @@ func AppendRequest(dst []byte, r *Request) []byte {
 		size += r.Value.Size()
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
-		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData))
+		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData)|
+			flagIf(r.Intends, flagIntends)|flagIf(r.Resolves, flagResolves))
 	for _, b := range [...]Ballot{r.Ballot, r.Next, r.Have, r.Decided} {
 		dst = appendBallot(dst, b)
 	}
@@ -88,7 +96,9 @@ func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Kind = RequestKind(d.upTo(byte(Ping), "kind"))
-	flags := d.flags(flagDigest | flagReplaces | flagOmitData)
+	flags := d.flags(flagDigest | flagReplaces | flagOmitData | flagIntends | flagResolves)
+	r.Intends = flags&flagIntends != 0
+	r.Resolves = flags&flagResolves != 0
 	r.OmitData = flags&flagOmitData != 0
 	r.Digest = flags&flagDigest != 0
 	r.Replaces = flags&flagReplaces != 0
@@ -155,13 +165,19 @@ func DecodeReply(b []byte) (r Reply, err error) {
 func AppendOperation(dst []byte, o *Operation) []byte {
 	flags := flagIf(o.Value.Deleted, flagDeleted) | flagIf(o.Retried, flagRetried) | flagIf(o.AllowUncommitted, flagUncommitted) |
 		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual) |
-		flagIf(o.AllowLargeRecord, flagLargeRecord) | flagIf(o.Continuation, flagContinuation)
-	dst = append(dst, wireVersion, byte(o.Kind), byte(o.If), flags)
+		flagIf(o.AllowLargeRecord, flagLargeRecord) | flagIf(o.Continuation, flagContinuation) | flagIf(o.IgnoreIntent, flagIgnoreIntent)
+	dst = append(dst, wireVersion, byte(o.Kind)|flagIf(o.OmitValues, kindOmitValues), byte(o.If), flags)
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Time))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Expires))
 	dst = binary.BigEndian.AppendUint32(dst, o.Checksum)
+	if o.usesVersion() {
+		dst = binary.AppendUvarint(dst, o.Version)
+	}
+	if o.Kind >= Intend {
+		dst = appendIntent(append(dst, o.Txn.ID[:]...), &o.Txn.Intent)
+	}
 	dst = o.Context.Append(binary.AppendUvarint(dst, uint64(o.Attempt)))
 	dst = appendBytes(appendBytes(dst, o.Expect), o.Value.Data)
 	if o.HasCollection() {
@@ -170,11 +186,18 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 	return dst
 }
 
+func (o *Operation) usesVersion() bool { return o.If == IfVersion || o.Kind == Resolve }
+
 // DecodeOperation decodes the output of AppendOperation, which must fill b. The result aliases b.
 func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
-	o.Kind, o.If = Kind(d.upTo(byte(Barrier), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
+	kind := d.Byte()
+	o.Kind, o.OmitValues = Kind(kind&^kindOmitValues), kind&kindOmitValues != 0
+	if o.Kind > Release {
+		d.Fail(fmt.Sprintf("unknown kind %d", kind))
+	}
+	o.If = Condition(d.upTo(byte(IfVersion), "condition"))
 	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual | flagLargeRecord | flagContinuation)
 	o.Continuation = flags&flagContinuation != 0
 	o.LastWriteWins, o.NoEventualWrites, o.AllowLargeRecord = flags&flagLastWriteWins != 0, flags&flagNoEventual != 0, flags&flagLargeRecord != 0
@@ -182,6 +205,15 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
 	o.Checksum = d.checksum()
+	if o.Kind == Get {
+		o.IgnoreIntent, o.Retried = flags&flagIgnoreIntent != 0, false
+	}
+	if o.usesVersion() {
+		o.Version = d.Uvarint()
+	}
+	if o.Kind >= Intend {
+		o.Txn = &TxnStep{ID: d.op(), Intent: d.intent()}
+	}
 	attempt := d.Uvarint()
 	o.Attempt, o.Relayed = uint32(attempt), flags&flagRelayed != 0
 	if uint64(o.Attempt) != attempt {

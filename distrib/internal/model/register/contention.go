@@ -79,6 +79,10 @@ func (p *Proposer) allArrivedDuringAccept() bool {
 func (p *Proposer) releaseSome(limit int, e *Effects) {
 	n := min(limit, len(p.failed))
 	for _, l := range p.failed[:n] {
+		if p.latest.Intent != nil { // the holder may have committed, so that value may be outdated
+			e.Results = append(e.Results, l.result)
+			continue
+		}
 		verdict := p.latest.checkCondition(&l.Operation)
 		if latest := p.latest; verdict == Done || latest.expire(l.Earliest) {
 			p.queue = append(p.queue, pendingOp{Operation: l.Operation})

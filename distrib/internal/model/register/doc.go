@@ -92,6 +92,11 @@
 // previous round. Each write names its predecessor (IfWritten), so it cannot take effect unless the
 // predecessor does. The pipeline is suspended while a client that needs a committed value waits.
 //
+// # Transactions
+//
+// Package txn builds transactions from three operations: Intend, Resolve and Release. They only
+// read and change Value.Intent and the record, so Paxos treats them like any other operation.
+//
 // # Size
 //
 // A value is limited to MaxBytes. The register rejects a write that would exceed the limit.

@@ -13,17 +13,22 @@ import (
 // The version bytes of an encoded State. A state with Copied set uses copiedVersion.
 const stateVersion, copiedVersion = 8, 9
 
+// hasIntent is added to the length of the history of a value with an intent. It exceeds MaxHistory.
+const hasIntent = 1 << 15
+
 // AppendState appends the encoding of s to dst and returns it:
 //
 //	state  = format:1 ‖ promised ‖ accepted ‖ [value]
 //	ballot = epoch ‖ time:8 ‖ node ‖ incarnation
 //	value  = version ‖ reapedCounter ‖ actorEpoch ‖ lastCounter ‖ evictedUpTo:8 ‖
-//	         count ‖ entry.. ‖ record
+//	         count ‖ entry.. ‖ [intent] ‖ record
 //	entry  = op:16 ‖ time:8 ‖ version ‖ checksum:4
+//	intent = attempt:16 ‖ slotVersion ‖ priority ‖ graceMillis ‖ time ‖ keyVersion
 //
-// format is 8, or 9 if the value is a copy. value is absent if accepted is zero. record is encoded
-// by core.AppendRecord. Integers with a width are big-endian, and the others are uvarints. Equal
-// states have equal encodings.
+// format is 8, or 9 if the value is a copy. value is absent if accepted is zero. count is the
+// number of entries, plus 32768 if the value has an intent. record is encoded by core.AppendRecord.
+// Integers with a width are big-endian, and the others are uvarints. Equal states have equal
+// encodings.
 func AppendState(dst []byte, s *State) []byte {
 	dst = slices.Grow(dst, headerBytes+s.Value.Size())
 	version := byte(stateVersion)
@@ -52,11 +57,18 @@ func appendValue(dst []byte, v *Value) []byte {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.EvictedUpTo))
-	dst = binary.AppendUvarint(dst, uint64(len(v.History)))
+	count := uint64(len(v.History))
+	if v.Intent != nil {
+		count |= hasIntent
+	}
+	dst = binary.AppendUvarint(dst, count)
 	for _, c := range v.History {
 		dst = binary.BigEndian.AppendUint64(append(dst, c.Op[:]...), uint64(c.Time))
 		dst = binary.AppendUvarint(dst, c.Version)
 		dst = binary.BigEndian.AppendUint32(dst, c.Checksum)
+	}
+	if v.Intent != nil {
+		dst = appendIntent(dst, v.Intent)
 	}
 	return core.AppendRecord(dst, v.Record)
 }
@@ -115,16 +127,23 @@ func (d *decoder) value() (v Value) {
 	v.Version, v.ReapedCounter = d.Uvarint(), d.Uvarint()
 	v.ActorEpoch, v.LastCounter, v.EvictedUpTo = d.Uvarint(), d.Uvarint(), d.time()
 	const minEntryBytes = len(distrib.OpID{}) + 8 + 1 + 4
-	n := d.Count(minEntryBytes)
+	count := d.Uvarint()
+	n := count &^ hasIntent
+	if n > uint64(len(d.Rest)/minEntryBytes) {
+		d.Fail("unexpected end of data")
+	}
 	if n > MaxHistory {
 		d.Fail(fmt.Sprintf("value has %d history entries, the limit is %d", n, MaxHistory))
 	}
 	if d.Err != nil {
 		return Value{}
 	}
-	v.History = slices.Grow(v.History, n)
+	v.History = slices.Grow(v.History, int(n))
 	for range n {
 		v.History = append(v.History, HistoryEntry{Op: d.op(), Time: d.time(), Version: d.Uvarint(), Checksum: d.checksum()})
+	}
+	if count&hasIntent != 0 {
+		v.Intent = new(d.intent())
 	}
 	if d.Err != nil {
 		return Value{}

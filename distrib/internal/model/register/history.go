@@ -50,20 +50,20 @@ func (v *Value) cancelled(op distrib.OpID) bool {
 	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == op && c.Version == 0 })
 }
 
-// appliedOther reports whether v has applied a different write under the ID of o.
-func (v *Value) appliedOther(o *Operation) bool {
-	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == o.ID && c.Checksum != o.Checksum })
+// appliedOther reports whether v has applied a write with the ID op and another checksum.
+func (v *Value) appliedOther(op distrib.OpID, checksum uint32) bool {
+	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == op && c.Checksum != checksum })
 }
 
-// extendEntry raises the time of the entry with the ID of o to o.Since. A delayed attempt of o
-// could otherwise be applied after the entry has been evicted.
-func (v *Value) extendEntry(o *Operation) (changed bool) {
-	i := slices.IndexFunc(v.History, func(c HistoryEntry) bool { return c.Op == o.ID })
-	if v.History[i].Time >= o.Since {
+// extendEntry raises the time of the entry of op to since. A delayed attempt with that Since could
+// otherwise be applied after the entry has been evicted.
+func (v *Value) extendEntry(op distrib.OpID, since distrib.Timestamp) (changed bool) {
+	i := slices.IndexFunc(v.History, func(c HistoryEntry) bool { return c.Op == op })
+	if v.History[i].Time >= since {
 		return false
 	}
 	v.History = slices.Clone(v.History)
-	v.History[i].Time = o.Since
+	v.History[i].Time = since
 	return true
 }
 
@@ -73,9 +73,9 @@ func (v *Value) superseded(op distrib.OpID) bool {
 	return !mutants.Enabled(mutants.ApplySupersededOp) && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return core.Follows(c.Op, op) })
 }
 
-// mayHaveForgotten reports whether the history may have had an entry for o.
-func (v *Value) mayHaveForgotten(o *Operation) bool {
-	return (v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since) || v.superseded(o.ID)
+// mayHaveForgotten reports whether the history may have had an entry for op, whose Since is given.
+func (v *Value) mayHaveForgotten(op distrib.OpID, since distrib.Timestamp) bool {
+	return (v.EvictedUpTo != 0 && v.EvictedUpTo >= since) || v.superseded(op)
 }
 
 // versionOf returns the version that the applied write op created, or 0 if its entry is evicted.

@@ -36,9 +36,9 @@ func (p *Proposer) speculativeValue(now distrib.Timestamp, o *Operation) (v Valu
 
 // hasSingleWriter reports whether the record is empty or has one version with an operation ID, so
 // that a later write can refer to it. The dot cannot serve that purpose: if the version is not
-// decided, its dot may be issued again.
+// decided, its dot may be issued again. A held key has a writer that is not known yet.
 func (v *Value) hasSingleWriter() bool {
-	return len(v.Record) == 0 || (len(v.Record) == 1 && v.Record[0].Op != distrib.OpID{})
+	return v.Intent == nil && (len(v.Record) == 0 || (len(v.Record) == 1 && v.Record[0].Op != distrib.OpID{}))
 }
 
 // enqueuePipelined queues o to receive an uncommitted value, and reports whether it did. It returns

@@ -27,13 +27,13 @@ func DeadSince(r core.Record) (t distrib.Timestamp, ok bool) {
 }
 
 // DeadSince is like the function DeadSince for the record of v, but includes the times in the
-// history.
+// history. A held key is not dead.
 func (v *Value) DeadSince() (t distrib.Timestamp, ok bool) {
 	t, ok = DeadSince(v.Record)
 	for _, c := range v.History {
 		t = max(t, c.Time)
 	}
-	return max(t, v.EvictedUpTo), ok
+	return max(t, v.EvictedUpTo), ok && (v.Intent == nil || mutants.Enabled(mutants.ReapHeldKey))
 }
 
 // Reapable reports whether the floor f can replace s: the value, if any, is dead and lies

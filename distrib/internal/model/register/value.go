@@ -26,6 +26,8 @@ type Value struct {
 	// been evicted had a time at or before EvictedUpTo.
 	History     []HistoryEntry
 	EvictedUpTo distrib.Timestamp
+	// Intent is nil unless a transaction holds the key.
+	Intent *Intent
 
 	floor uint64 // the next version must be above it; set by the proposer and not encoded
 }

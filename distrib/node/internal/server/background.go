@@ -8,6 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/reclaim"
 )
 
@@ -22,6 +23,11 @@ func (s *Server) startBackground() {
 		s.loops.Go(s.sched, func() { loop(s.running) })
 	}
 	s.startReclaiming()
+	s.loops.Go(s.sched, func() {
+		for sched.Sleep(s.running, s.sched, txn.SweepInterval) == nil {
+			logError(s.opts.Logger, "failed to look for abandoned transactions; will retry", s.Txn.Sweep(s.running, s.Data.Deadlines.ScanOpen))
+		}
+	})
 	s.Every(nil, func(ctx context.Context) {
 		if err := s.Rebalancer.AutoJoin(ctx); err != nil && ctx.Err() == nil {
 			s.opts.Logger.Info("could not start the join of this node; will retry", "error", err)

@@ -33,6 +33,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -73,6 +74,7 @@ type Server struct {
 	Stalls     transfer.Stalls
 	Linear     *linear.Coordinator
 	Quorum     *quorum.Coordinator
+	Txn        *txn.Coordinator
 	Watches    *watch.Hub
 	Service    *service.Server
 	Handler    handler.Handler // not a pointer, so that it can be registered before Start
@@ -301,8 +303,10 @@ func (s *Server) connectComponents() (err error) {
 	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.StoreMonitor.check(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
-		Slow: func() bool { return s.StoreMonitor.Speed().Slow },
+		Slow:   func() bool { return s.StoreMonitor.Speed().Slow },
+		Settle: func(key []byte, intent *register.Intent, done func(error)) { s.Txn.Settle(key, intent, done) },
 	})
+	s.Txn = txn.New(txn.Options{Linear: s.Linear, Time: s.Time, Incarnation: s.actorEpochs.StartID(), Topology: s.Topology})
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
 		AsyncLocalCalls: s.opts.AsyncLocalCalls,
@@ -313,8 +317,8 @@ func (s *Server) connectComponents() (err error) {
 		Node: s, Placement: s.Rebalancer, Repairer: s.Repairer,
 	}
 	s.Service = service.New(service.Options{
-		Self: self.Name, Node: s, Quorum: s.Quorum, Linear: s.Linear, Sync: s.writeSync(), Now: s.sched.Now, Time: s.Time, Scheduler: s.sched,
-		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: hotkey.NewDetector(s.sched.Now), Logger: s.opts.Logger,
+		Self: self.Name, Node: s, Quorum: s.Quorum, Linear: s.Linear, Txn: s.Txn, Sync: s.writeSync(), Now: s.sched.Now, Time: s.Time,
+		Scheduler: s.sched, Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: hotkey.NewDetector(s.sched.Now), Logger: s.opts.Logger,
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
 	})
 	s.HintSender = &HintSender{

@@ -39,7 +39,8 @@
 //  7. When a quorum has accepted, the callers get their results. The owners learn the decision from
 //     the key's next request or from a batched commit (commit.go).
 //  8. On a contended key, the losers of compare-and-swaps take turns (turn.go and holdback.go).
-//  9. An idle proposer is serialized into a bounded cache (table.go).
+//  9. An operation on a key that a transaction holds waits at the proposer (waiting.go).
+//  10. An idle proposer is serialized into a bounded cache (table.go).
 //
 // Invariants:
 //
@@ -61,6 +62,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
 
@@ -85,6 +87,10 @@ type Options struct {
 	StoredBytes func(key []byte) int
 	// Slow, if not nil, reports whether this node's store is much slower than those of the others.
 	Slow func() bool
+	// Settle ends the intent on a key, and aborts its attempt unless that has committed. It must not
+	// block, and must call done exactly once, after it has returned. Only a cluster without
+	// transactions can do without it.
+	Settle func(key []byte, intent *register.Intent, done func(error))
 }
 
 // Coordinator executes linearizable operations on behalf of one node.

@@ -45,7 +45,7 @@ func (o *linearizableOp) admit() (err error) {
 		return &core.WithheldError{Bytes: o.recordBytes}
 	}
 	copies := 1
-	if o.isWrite() {
+	if o.isWrite() || o.op.Txn != nil {
 		copies = 2 // both phases of a round carry the record
 	}
 	o.bytes += o.capped(copies * o.recordBytes)
@@ -70,7 +70,7 @@ func (o *linearizableOp) isSpared(bytes int) bool {
 // withholds reports whether the node that has forwarded op must first reserve memory for a record
 // of the given size.
 func withholds(op *register.Operation, recordBytes int) bool {
-	return recordBytes > smallRecordBytes && !op.AllowLargeRecord
+	return recordBytes > smallRecordBytes && !op.AllowLargeRecord && !op.OmitValues
 }
 
 // mayRepeat reports whether op can run again after a result with the given verdict was discarded.

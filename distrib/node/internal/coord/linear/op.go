@@ -2,6 +2,7 @@ package linear
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -136,20 +137,24 @@ type linearizableOp struct {
 // newOp validates and admits an operation.
 func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*linearizableOp, error) {
 	o := &linearizableOp{c: c, key: key, op: op, id: op.ID, from: from, bytes: len(key) + len(op.Value.Data)}
-	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(op.Value.Data)); err != nil {
+	err := distrib.CheckKey(key)
+	if !core.IsSlot(key) {
+		err = errors.Join(err, distrib.CheckValue(op.Value.Data))
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", o.verb(), err)
 	}
 	if c.opts.Registers == nil {
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errNoRegisters)
 	}
 	switch {
-	case op.Kind == register.Get, op.Kind == register.Barrier:
+	case op.Kind != register.Put && op.Kind != register.OpStatus: // it can run any number of times
 		o.op.ID = c.proposers.nextLocalID()
 	case op.Kind == register.OpStatus && op.ID == (distrib.OpID{}):
 		return nil, fmt.Errorf("%s %q: the operation ID is missing", o.verb(), key)
 	}
-	// The operation must execute at a timestamp later than Since.
-	if err := c.opts.HLC.Observe(op.Since); err != nil {
+	// The operation must execute at a timestamp later than Since. A Resolve brings its own.
+	if err := c.opts.HLC.Observe(op.Since); err != nil && op.Kind != register.Resolve {
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	if err := o.admit(); err != nil {
@@ -185,6 +190,8 @@ func (o *linearizableOp) verb() string {
 		return "linearizable get"
 	case o.op.Kind == register.OpStatus:
 		return "resolve"
+	case o.op.Txn != nil:
+		return "transaction"
 	case o.op.If != register.Always:
 		return "compare and swap"
 	case o.op.Value.Deleted:
@@ -351,6 +358,8 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 	o.proposer = nil
 	r.Op = o.id
 	switch {
+	case r.Verdict == register.Held:
+		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, heldError(cmp.Or(o.cancelCause, end.settleErr))))
 	case r.Outcome == register.OK:
 		o.finish(newResult(*r), nil)
 	case r.Outcome == register.Failed && r.Verdict == register.Aborted:

@@ -47,6 +47,7 @@ type keyProposer struct {
 	duplicates []*linearizableOp                // waiting for an operation with the same ID to leave ops
 	turn       turn
 	holdback   holdback
+	waiting    waiting
 	calls      []paxosCall // the current round's calls, indexed like group
 	active     bool        // the proposer has work in flight and pins itself
 	// A decision that some owners have not been told of, or zero.
@@ -81,7 +82,8 @@ type actions struct {
 	completions  []completion
 	forwards     []*linearizableOp // operations to forward to forwardTo
 	forwardTo    uint64
-	unresponsive []uint64 // nodes whose replies timed out
+	unresponsive []uint64         // nodes whose replies timed out
+	settle       *register.Intent // the intent to settle, or nil
 	// notifyInline is set if the goroutine is delivering a peer's reply, so it may run the callers'
 	// callbacks itself. Any other goroutine may be one of those callers.
 	notifyInline bool
@@ -93,6 +95,8 @@ type completion struct {
 	result   register.Result
 	owners   []ring.Replica
 	replicas []coordinator.ReplicaState // set only if the outcome is not OK
+	// settleErr is why the intent of the verdict Held has not ended.
+	settleErr error
 }
 
 // tooLarge reports whether the proposer or an owner has refused the operation for the key's size.
@@ -107,22 +111,31 @@ func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	kp.mu.Lock()
 	now := kp.c.opts.HLC.Tick()
 	kp.updateGroup(&w, now, group)
-	if o.canceled() || kp.turn.admit(o) {
+	switch {
+	case o.op.EndsIntent():
+		kp.enqueue(&w, now, append([]*linearizableOp{o}, kp.stopWaiting(&w)...)...)
+	case o.canceled() || kp.turn.admit(o):
 		kp.enqueue(&w, now, o)
 	}
 	kp.unlockAndRun(&w)
 }
 
-// enqueue submits o to p, or queues it behind an operation with the same ID.
-func (kp *keyProposer) enqueue(w *actions, now distrib.Timestamp, o *linearizableOp) {
-	switch {
-	case o.canceled():
-		kp.failUnsubmitted(w, o)
-	case kp.ops[o.op.ID] != nil:
-		kp.duplicates = append(kp.duplicates, o)
-	default:
-		kp.ops[o.op.ID] = o
-		kp.applyEffects(w, now, kp.mutable().Submit(now, o.op))
+// enqueue submits operations to p together. One whose ID is in use is queued behind that ID.
+func (kp *keyProposer) enqueue(w *actions, now distrib.Timestamp, list ...*linearizableOp) {
+	ops := make([]register.Operation, 0, 1) // usually large enough, and stays on the stack
+	for _, o := range list {
+		switch {
+		case o.canceled():
+			kp.failUnsubmitted(w, o)
+		case kp.ops[o.op.ID] != nil:
+			kp.duplicates = append(kp.duplicates, o)
+		default:
+			kp.ops[o.op.ID] = o
+			ops = append(ops, o.op)
+		}
+	}
+	if len(ops) > 0 {
+		kp.applyEffects(w, now, kp.mutable().Submit(now, ops...))
 	}
 }
 
@@ -154,13 +167,24 @@ func (kp *keyProposer) expire(o *linearizableOp) {
 	} else if i := slices.Index(kp.turn.parked, o); i >= 0 {
 		kp.turn.parked = slices.Delete(kp.turn.parked, i, i+1)
 		kp.failUnsubmitted(&w, o)
-	} else if i := slices.IndexFunc(kp.holdback.held, func(c completion) bool { return c.linearizableOp == o }); i >= 0 {
-		w.completions = append(w.completions, kp.holdback.held[i])
-		kp.holdback.held = slices.Delete(kp.holdback.held, i, i+1)
+	} else if end, ok := takeCompletion(o, &kp.holdback.held, &kp.waiting.ops); ok {
+		w.completions = append(w.completions, end)
 	} else if kp.ops[o.op.ID] == o {
 		kp.applyEffects(&w, kp.c.opts.HLC.Tick(), kp.mutable().Expire(o.op.ID))
 	}
 	kp.unlockAndRun(&w)
+}
+
+// takeCompletion removes the completion of o from the first of the lists that has it.
+func takeCompletion(o *linearizableOp, lists ...*[]completion) (end completion, ok bool) {
+	for _, list := range lists {
+		if i := slices.IndexFunc(*list, func(c completion) bool { return c.linearizableOp == o }); i >= 0 {
+			end = (*list)[i]
+			*list = slices.Delete(*list, i, i+1)
+			return end, true
+		}
+	}
+	return end, false
 }
 
 // applyEffects records the proposer's effects in kp and w.
@@ -178,6 +202,10 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 		if r.Outcome != register.OK {
 			end.replicas = kp.replicaStates()
 		}
+		if r.Verdict == register.Held && !o.canceled() {
+			kp.waiting.add(kp.c.Clock.Now(), now, end)
+			continue
+		}
 		unparked = append(unparked, kp.complete(w, end)...)
 	}
 	missing := kp.planCalls(w, f.Sends)
@@ -193,9 +221,10 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 	for _, s := range missing {
 		kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, false))
 	}
-	for _, o := range unparked {
-		kp.enqueue(w, now, o)
+	if len(kp.waiting.ops) > 0 && kp.isEndingIntent() {
+		unparked = append(unparked, kp.stopWaiting(w)...)
 	}
+	kp.enqueue(w, now, unparked...)
 }
 
 // complete returns a result to its caller, unless a holdback delays it. It opens or ends a turn,
@@ -272,7 +301,8 @@ func (kp *keyProposer) unlockAndRun(w *actions) {
 		kp.commitScheduled = true
 		c.scheduleCommit(kp)
 	}
-	switch canUnpin := idle && !kp.commitScheduled && !kp.hasOpenCalls() && kp.turn.until.IsZero() && kp.holdback.until.IsZero(); {
+	delaysOps := !kp.turn.until.IsZero() || !kp.holdback.until.IsZero() || kp.waiting.isActive()
+	switch canUnpin := idle && !kp.commitScheduled && !kp.hasOpenCalls() && !delaysOps; {
 	case canUnpin && kp.active:
 		kp.active = false
 		c.proposers.unpin(kp)
@@ -298,6 +328,7 @@ func earliest(a, b time.Time) time.Time {
 // armTimer sets the timer to the earliest time at which onTimer has work to do.
 func (kp *keyProposer) armTimer() {
 	next := earliest(earliest(kp.retryAt, kp.releaseAt), earliest(kp.turn.until, kp.holdback.until))
+	next = earliest(next, kp.waiting.due())
 	for i := range kp.calls {
 		if c := &kp.calls[i]; c.open {
 			next = earliest(next, earliest(c.due, c.checkAt))
@@ -334,6 +365,9 @@ func (kp *keyProposer) run(w *actions) {
 		o.forwardWithdrawn(w.forwardTo)
 	}
 	c.ReportUnresponsive(w.unresponsive)
+	if intent := w.settle; intent != nil {
+		c.opts.Settle(kp.key, intent, func(err error) { kp.onSettled(intent, err) })
+	}
 }
 
 func notifyAll(ends []completion) {
@@ -343,7 +377,7 @@ func notifyAll(ends []completion) {
 }
 
 // onTimer sends, resends or abandons calls that are due. It also ends a backoff, a turn or a
-// holdback, and releases failed compare-and-swaps.
+// holdback, releases failed compare-and-swaps, and settles an intent.
 func (kp *keyProposer) onTimer() {
 	var w actions
 	var lost []register.Send
@@ -386,10 +420,9 @@ func (kp *keyProposer) onTimer() {
 		kp.resumeAfterBackoff(&w)
 	}
 	if !kp.turn.until.IsZero() && !now.Before(kp.turn.until) {
-		for _, o := range kp.turn.end() {
-			kp.enqueue(&w, kp.c.opts.HLC.Tick(), o)
-		}
+		kp.enqueue(&w, kp.c.opts.HLC.Tick(), kp.turn.end()...)
 	}
+	w.settle = kp.waiting.onTimer(now)
 	if !kp.holdback.until.IsZero() && !now.Before(kp.holdback.until) {
 		w.completions = append(w.completions, kp.holdback.onTimer(now, kp.ops)...)
 	}

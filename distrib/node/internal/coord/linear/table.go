@@ -120,7 +120,7 @@ func (s *proposerTable) removeIdle(key string, r idleProposer) {
 }
 
 // nextLocalID returns an operation ID that is unique only within this coordinator. That is enough
-// for a get or a barrier.
+// for an operation that the register does not record.
 func (s *proposerTable) nextLocalID() (id distrib.OpID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

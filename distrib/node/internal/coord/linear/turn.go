@@ -31,7 +31,7 @@ const (
 //
 // Attempt numbers only order writes that have not been submitted yet, so they cannot affect safety.
 // A client that does not number its attempts cannot be recognized when it returns. Its turn parks
-// only numbered writes, and holdback protects it from its own kind.
+// only numbered writes and transactions, and holdback protects it from its own kind.
 type turn struct {
 	until     time.Time // zero if no turn is open
 	attempt   uint32    // the attempt that the holder has lost
@@ -44,7 +44,7 @@ type turn struct {
 // excludes reports whether a turn is open and the write o cannot be its holder's.
 func (t *turn) excludes(o *linearizableOp) bool {
 	if t.attempt == 0 {
-		return !t.until.IsZero() && o.op.Attempt > 0
+		return !t.until.IsZero() && (o.op.Attempt > 0 || o.op.Txn != nil)
 	}
 	return o.op.Attempt <= t.attempt
 }
@@ -55,7 +55,7 @@ func (t *turn) awaited() bool { return !t.until.IsZero() && (!t.returned || !t.o
 
 // admit reports whether o may be submitted to the proposer now. Otherwise it parks o.
 func (t *turn) admit(o *linearizableOp) bool {
-	if t.until.IsZero() || !o.isWrite() {
+	if t.until.IsZero() || (!o.isWrite() && o.op.Kind != register.Intend) {
 		return true
 	}
 	if t.excludes(o) {
@@ -102,7 +102,7 @@ func (t *turn) end() (unparked []*linearizableOp) {
 
 // won reports whether the operation has just written the key.
 func (c *completion) won() bool {
-	return c.isWrite() && c.result.Outcome == register.OK && c.result.Verdict == register.Done
+	return (c.isWrite() || c.op.Kind == register.Resolve) && c.result.Outcome == register.OK && c.result.Verdict == register.Done
 }
 
 // lost reports whether the operation is a write that another one has defeated, and whose client may

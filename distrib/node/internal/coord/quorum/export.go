@@ -83,7 +83,8 @@ type exporter struct {
 	missed      map[uint64]bool // by node
 }
 
-// Export returns about 1 MiB of the keys from a cursor on, in the order of Scan.
+// Export returns about 1 MiB of the keys from a cursor on, in the order of Scan. It omits the
+// slots of transactions.
 //
 // Unlike a scan at QUORUM, Export reads every replica that answers, and fails if that is no
 // majority. A write that a fallback helped to acknowledge may be on one replica only.
@@ -97,7 +98,7 @@ func (c *Coordinator) Export(ctx context.Context, from Cursor, o ExportOptions) 
 	began := c.Clock.Now()
 	siblings := 0
 	err = c.scan(ctx, x.scanOptions, from, func(key []byte, r core.Record) error {
-		if !x.scanOptions.selects(r) {
+		if !x.scanOptions.selects(r) || core.IsSlot(key) {
 			return nil
 		}
 		e := ExportEntry{Key: key, Fingerprint: fingerprint(key, r)}

@@ -111,9 +111,9 @@ func (l *latestAccepted) missingFrom(merged core.Record) bool {
 // readRegister performs step 3, or step 4 if barrier is set. The caller must have counted the
 // operation in g.pending.
 func (g *getOp) readRegister(barrier bool) {
-	op := register.Operation{Kind: register.Get}
+	op := register.Operation{Kind: register.Get, IgnoreIntent: true} // a transaction succeeds only after Resolve
 	if barrier {
-		op.Kind = register.Barrier
+		op = register.Operation{Kind: register.Barrier}
 	}
 	abandon := g.c.opts.Linear.StartAdmitted(g.ctx, g.key, op, g.handleRegisterResult)
 	g.mu.Lock()

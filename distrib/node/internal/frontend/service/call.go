@@ -5,6 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -22,6 +23,9 @@ type call struct {
 
 	opInfo
 	causalContext vclock.Clock // the context that the client sent with a write
+
+	// requestMemory covers the request of a call in a session. A transaction grows it.
+	requestMemory *admission.Reservation
 
 	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
 	reserved bool // the call has waited for the memory of its response

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -41,12 +42,23 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 			return observe.BatchPut, levelOf(q.GetPuts()[0].GetLevel())
 		}
 		return observe.BatchPut, observe.Quorum
+	case *api.TxnRequest:
+		return txnKind(slices.ContainsFunc(q.GetItems(), hasWrite)), observe.Linearizable
+	case *Transaction:
+		return txnKind(q.MayWrite), observe.Linearizable
 	case *api.ScanRequest:
 		return observe.Scan, levelOf(q.GetLevel())
 	case *api.ReserveRequest:
 		return observe.Reserve, levelOf(q.GetLevel())
 	}
 	return observe.OpStatus, observe.Linearizable
+}
+
+func txnKind(mayWrite bool) observe.Kind {
+	if mayWrite {
+		return observe.Txn
+	}
+	return observe.ReadTxn
 }
 
 func levelOf(l *api.Level) observe.Level {

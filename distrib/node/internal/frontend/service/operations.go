@@ -24,6 +24,8 @@ func (c *call) start(q *api.SessionRequest) (cancel func(cause error)) {
 		return c.del(op.Delete)
 	case *api.SessionRequest_CompareAndSwap:
 		return c.compareAndSwap(op.CompareAndSwap)
+	case *api.SessionRequest_Txn, *api.SessionRequest_TxnStatus:
+		return c.startTxn(q)
 	}
 	return c.opStatus(q.GetOpStatus())
 }

@@ -60,6 +60,8 @@ func operationOf(q *api.SessionRequest) any {
 		return op.CompareAndSwap
 	case *api.SessionRequest_OpStatus:
 		return op.OpStatus
+	case *api.SessionRequest_Txn:
+		return op.Txn
 	}
 	return nil
 }

@@ -128,32 +128,41 @@ func (s *Server) swapOperation(q *api.CompareAndSwapRequest, key []byte, now tim
 		}
 		op.Value = distrib.Value{Deleted: true, Time: at}
 	}
+	if err := setCondition(&op, q, key); err != nil || op.If != register.Always {
+		return op, err
+	}
+	return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
+}
+
+// setCondition validates the condition of q, if it has one, and copies it to op.
+func setCondition(op *register.Operation, q *api.CompareAndSwapRequest, key []byte) (err error) {
 	switch e := q.GetExpect().(type) {
 	case *api.CompareAndSwapRequest_ExpectValue:
 		op.If, op.Expect = register.IfValue, e.ExpectValue
 	case *api.CompareAndSwapRequest_ExpectContext:
 		op.If = register.IfContextDescends
 		if op.Context, err = core.DecodeContext(key, e.ExpectContext); err != nil {
-			return op, invalid("%s", err)
+			return invalid("%s", err)
 		}
 	case *api.CompareAndSwapRequest_ExpectAbsent:
-		op.If = register.IfAbsent
+		if e.ExpectAbsent {
+			op.If = register.IfAbsent
+		}
 	case *api.CompareAndSwapRequest_ExpectExists:
-		op.If = register.IfExists
+		if e.ExpectExists {
+			op.If = register.IfExists
+		}
 	case *api.CompareAndSwapRequest_ExpectWrittenBy:
 		op.If, op.Expect = register.IfWritten, e.ExpectWrittenBy
 		if _, err := opID(e.ExpectWrittenBy); err != nil {
-			return op, invalid("expect_written_by: %s", err)
+			return invalid("expect_written_by: %s", err)
 		}
 	}
-	if op.If == register.Always || (op.If == register.IfAbsent && !q.GetExpectAbsent()) || (op.If == register.IfExists && !q.GetExpectExists()) {
-		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
-	}
 	if op.If != register.IfValue && q.GetExpectType() != api.ValueType_STRING {
-		return op, invalid("expect_type is %s, but it applies only to expect_value", q.GetExpectType())
+		return invalid("expect_type is %s, but it applies only to expect_value", q.GetExpectType())
 	}
 	op.ExpectType, err = typeOf(q.GetExpectType())
-	return op, err
+	return err
 }
 
 func opID(b []byte) (id distrib.OpID, err error) {

@@ -46,15 +46,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 )
 
-// Options configures a Server. Node, Quorum and Linear are required.
+// Options configures a Server. Node, Quorum and Linear are required, and transactions need Txn.
 type Options struct {
 	Node   Node
 	Quorum *quorum.Coordinator
 	Linear *linear.Coordinator
+	Txn    *txn.Coordinator
 	// Self is the name of this node.
 	Self string
 	// Sync is the durability of eventual writes. Linearizable writes are always fsynced.
@@ -147,6 +149,9 @@ type Server struct {
 	warnings      *rate.Limiter // rate-limits warnings about siblings
 
 	readReplicas readReplicas
+	// txnSequences issues the IDs of the transactions that have none. They share one stripe, because
+	// every written key keeps a history entry for each sequence.
+	txnSequences core.SequencePool
 
 	mu      sync.Mutex // guards closed, and orders running.Go before Close
 	closed  bool

@@ -262,6 +262,7 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 func (s *Server) startTask(t *task) {
 	t.server, t.ctx, t.response.Id = s, t.deadline.ctx, t.request.GetId()
 	t.done = func() { s.finishTask(t) }
+	t.requestMemory = &t.held.request
 	t.allow(t.reservedBytes)
 	if t.ctx.Err() != nil {
 		t.op = "session"

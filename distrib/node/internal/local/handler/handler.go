@@ -221,10 +221,11 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 		return nil, false, h.explainWait(replica.ErrRegisterRebuilding)
 	}
 	if q.Kind == register.Accept {
-		// A read may have to propose the current value again.
+		// A read may have to propose the current value again. A transaction must be refused at its
+		// intents, because its keys would stay held if it were refused after its commit.
 		if err := h.checkSpace(func() bool {
 			stored, _ := h.Data.Read(key)
-			return addsValue(q.Value.Record, stored)
+			return q.Intends || (!q.Resolves && addsValue(q.Value.Record, stored))
 		}); err != nil {
 			return nil, false, err
 		}

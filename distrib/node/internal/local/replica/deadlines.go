@@ -18,10 +18,11 @@ import (
 // Overview of the index of deadlines
 //
 // The index lets a node find its expired values and its dead keys without reading the live ones.
-// A record or a register is in one of two queues, or in neither if it is live and has no TTL:
+// A record or a register is in the first of these queues that applies, if any:
 //
+//	open      it is a register with an intent, or a slot with a commit record; the time is 0
 //	expiring  it has the bytes of a value with a TTL; the time is the earliest such expiry
-//	dead      otherwise, if it has only tombstones and dropped values; the time is when it died
+//	dead      it has only tombstones and dropped values; the time is when it died
 //
 // An entry has an empty value, and this key:
 //
@@ -51,6 +52,7 @@ type DeadlineIndex struct {
 type queue byte
 
 const (
+	queueOpen     queue = 'o'
 	queueExpiring queue = 'e'
 	queueDead     queue = 'd'
 )
@@ -79,7 +81,10 @@ func deadlineOfHead(h *core.Head) deadline {
 }
 
 // deadlineOfRegister puts a register that holds only a promise at the start of the dead queue.
-func deadlineOfRegister(s *register.State) deadline {
+func deadlineOfRegister(key []byte, s *register.State) deadline {
+	if openAttempt(key, &s.Value) != (distrib.OpID{}) {
+		return deadline{queue: queueOpen}
+	}
 	if d := expiryOf(s.Value.Record); d.queue != 0 || (s.Promised.Zero() && !s.HasValue()) {
 		return d
 	}
@@ -107,7 +112,7 @@ func (x *DeadlineIndex) derive(c *batch, ch *change) error {
 		c.moveDeadline(x.store.prefix, ch.key, deadlineOfHead(&ch.old.head), deadlineOfHead(&ch.next.head))
 	}
 	if ch.writesRegister {
-		c.moveDeadline(core.RegisterPrefix(), ch.key, deadlineOfRegister(&ch.old.register), deadlineOfRegister(&ch.next.register))
+		c.moveDeadline(core.RegisterPrefix(), ch.key, deadlineOfRegister(ch.key, &ch.old.register), deadlineOfRegister(ch.key, &ch.next.register))
 	}
 	return nil
 }
@@ -176,7 +181,7 @@ func (x *DeadlineIndex) loadDue(c *batch, prefix []byte, k *dueKey) (current boo
 	d := deadlineOfHead(&k.head)
 	k.bytes = max(int(min(k.head.Bytes(len(k.key)), core.MaxInlineBytes)), core.PageEntry{Record: k.register.Value.Record}.Bytes())
 	if isRegister {
-		d = deadlineOfRegister(&k.register)
+		d = deadlineOfRegister(k.key, &k.register)
 	}
 	if d != k.deadline {
 		c.moveDeadline(prefix, k.key, k.deadline, deadline{})
@@ -298,7 +303,7 @@ func (x *DeadlineIndex) indexRange(first, last uint64, pace func(bytes int) erro
 				return err
 			}
 			s.Value.Record = h.Record
-			if err := add(core.RegisterPrefix(), key, deadlineOfRegister(&s), len(h.Register)); err != nil {
+			if err := add(core.RegisterPrefix(), key, deadlineOfRegister(key, &s), len(h.Register)); err != nil {
 				return err
 			}
 		}
@@ -307,6 +312,6 @@ func (x *DeadlineIndex) indexRange(first, last uint64, pace func(bytes int) erro
 		return err
 	}
 	return x.store.scanSeparate(damage.Span{First: first, Last: last}, func(_ uint64, key, encoded []byte, s *register.State) error {
-		return add(core.RegisterPrefix(), key, deadlineOfRegister(s), len(encoded))
+		return add(core.RegisterPrefix(), key, deadlineOfRegister(key, s), len(encoded))
 	})
 }

@@ -41,7 +41,7 @@ func checkIndex(t *testing.T, r *Replica) (stale map[string]bool) {
 	for _, k := range registers.Entries {
 		s, err := register.DecodeState(k.Register)
 		require.NoError(t, err)
-		require.NoError(t, check(core.RegisterPrefix(), k.Key, deadlineOfRegister(&s)))
+		require.NoError(t, check(core.RegisterPrefix(), k.Key, deadlineOfRegister(k.Key, &s)))
 	}
 	return stale
 }

@@ -160,6 +160,6 @@ func sameHead(a, b *core.Head) bool {
 }
 
 // sameRegister is like sameHead for registers.
-func sameRegister(a, b *register.State) bool {
-	return a.Promised == b.Promised && a.Accepted == b.Accepted && a.Copied == b.Copied && deadlineOfRegister(a) == deadlineOfRegister(b)
+func sameRegister(key []byte, a, b *register.State) bool {
+	return a.Promised == b.Promised && a.Accepted == b.Accepted && a.Copied == b.Copied && deadlineOfRegister(key, a) == deadlineOfRegister(key, b)
 }

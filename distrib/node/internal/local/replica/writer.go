@@ -156,7 +156,7 @@ func (w *writer) update(c *batch, key []byte, old, next keyState) error {
 	}
 	next.head.Covered = next.covered()
 
-	changed, wasInline := !sameRegister(&old.register, &next.register), old.head.Register != nil
+	changed, wasInline := !sameRegister(key, &old.register, &next.register), old.head.Register != nil
 	if changed {
 		// Only a change of the register delays replies until the next sync. A learned record can be
 		// recovered from the registers.

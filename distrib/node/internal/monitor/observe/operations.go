@@ -22,6 +22,8 @@ const (
 	Scan
 	OpStatus
 	Reserve
+	Txn
+	ReadTxn
 )
 
 // Level is the consistency level of an operation.
@@ -49,7 +51,7 @@ const (
 )
 
 var (
-	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status", "reserve"}
+	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status", "reserve", "txn", "read_txn"}
 	levels   = [...]string{"one", "quorum", "all", "linearizable", "nodes"}
 	outcomes = [...]string{"ok", "failed", "unknown", "invalid", "overloaded"}
 )
@@ -151,7 +153,7 @@ func (t *Totals) add(k Kind, out Outcome, histogram prometheus.Metric) {
 	_ = histogram.Write(&m) // a histogram never fails
 	count := m.GetHistogram().GetSampleCount()
 	switch k {
-	case Put, Delete, CompareAndSwap, BatchPut, Reserve:
+	case Put, Delete, CompareAndSwap, BatchPut, Reserve, Txn:
 		t.Writes += count
 	default:
 		t.Reads += count

@@ -28,6 +28,7 @@ type Sources struct {
 	Load         func() Load
 	Clock        func() Clock
 	Watches      func() Watches
+	Transactions func() Transactions
 	ReadReplicas func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
@@ -59,6 +60,9 @@ type ReadReplicas struct {
 	Copies, Bytes   int
 	Hits, Refreshes int64 // since the node started
 }
+
+// Transactions counts the attempts of transactions that did not end in the normal way.
+type Transactions struct{ Conflicts, Settled int64 }
 
 // Watches describes the watches that wait on a node.
 type Watches struct {
@@ -122,11 +126,14 @@ var (
 	watchReads      = desc("watch_reads_total", "Checks of watched keys and prefixes.")
 	watchChanges    = desc("watch_notifications_total", "Changes reported to watches.")
 	watchesRejected = desc("watches_rejected_total", "Watches rejected at the node's limit.")
-	clockOffset     = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
-	clockError      = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
-	clockLimit      = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
-	clockSkewed     = desc("clock_skewed", "1 while this node does not coordinate requests because its clock is wrong, and otherwise 0.")
-	certificate     = desc("certificate_expiry_timestamp_seconds", "Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.")
+
+	txnConflicts = desc("txn_conflicts_total", "Attempts of transactions that this node has repeated.")
+	txnSettled   = desc("txn_settled_total", "Attempts of transactions that this node has aborted or finished for a waiting operation.")
+	clockOffset  = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
+	clockError   = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
+	clockLimit   = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
+	clockSkewed  = desc("clock_skewed", "1 while this node does not coordinate requests because its clock is wrong, and otherwise 0.")
+	certificate  = desc("certificate_expiry_timestamp_seconds", "Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.")
 )
 
 // Describe implements prometheus.Collector. It describes nothing, because the set of metrics
@@ -227,6 +234,11 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 		gauge(copyBytes, float64(r.Bytes))
 		count(copyHits, r.Hits)
 		count(copyRefreshes, r.Refreshes)
+	}
+	if s.Transactions != nil {
+		t := s.Transactions()
+		count(txnConflicts, t.Conflicts)
+		count(txnSettled, t.Settled)
 	}
 	if s.Watches != nil {
 		w := s.Watches()

@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -28,6 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
@@ -135,12 +137,18 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	view := ring.Steady(s.ring)
 	h.Placement = handlertest.View(func() (*ring.View, func()) { return view, func() {} })
 	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.Placement.View})
-	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time})
+	node := servingNode{&core.Topology{Namespaces: simulatedNamespaces, Version: version.Transactions, Members: make([]core.Member, 3)}}
+	var transactions *txn.Coordinator
+	proposer := linear.New(rt, linear.Options{
+		Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time,
+		Settle: func(key []byte, intent *register.Intent, done func(error)) { transactions.Settle(key, intent, done) },
+	})
+	transactions = txn.New(txn.Options{Linear: proposer, Time: n.time, Incarnation: h.Incarnation, Topology: node.Topology})
 	h.Node = handlertest.Proposer(proposer.StartForwarded)
 	kv := service.New(service.Options{
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
-		Node: servingNode{&core.Topology{Namespaces: simulatedNamespaces}}, Time: n.time,
+		Node: node, Txn: transactions, Time: n.time,
 	})
 	n.handler = h
 	n.service = kv

@@ -1,0 +1,126 @@
+package linear
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/internal/testing/mutants"
+)
+
+// waiting holds the operations on a key that a transaction holds.
+//
+//  1. An operation with the verdict register.Held leaves the proposer and waits here.
+//  2. When a Resolve or a Release arrives, the waiting operations follow it into the same round,
+//     oldest first. The operations behind the next Intend get the verdict Held again.
+//  3. If the holder's grace period ends first, this node settles the intent (Options.Settle), which
+//     sends that Resolve or Release. The operations keep their places meanwhile.
+//  4. An older transaction does not wait for the grace period of a younger one. That prevents
+//     deadlocks, as in wound-wait (Rosenkrantz et al., "System Level Concurrency Control for
+//     Distributed Database Systems", 1978).
+//
+// Every operation eventually becomes the oldest, so none starves. Times affect only progress,
+// because it is always safe to settle an intent.
+type waiting struct {
+	ops      []completion
+	holder   *register.Intent // as of the latest verdict; nil once it has been settled
+	settleAt time.Time        // when to settle holder; zero once that has begun
+	settling int              // the calls of Options.Settle in flight
+}
+
+// add makes an operation wait. stamp is the hybrid logical clock's time at now.
+func (q *waiting) add(now time.Time, stamp distrib.Timestamp, end completion) {
+	holder := end.result.Intent
+	if q.holder == nil || holder.Attempt != q.holder.Attempt {
+		age := time.Duration(max(stamp.Millis()-holder.Time.Millis(), 0)) * time.Millisecond
+		q.holder, q.settleAt = holder, now.Add(holder.Grace-age)
+	}
+	if end.op.Kind == register.Intend && end.priority() <= holder.Priority && !q.settleAt.IsZero() {
+		q.settleAt = now
+	}
+	q.ops = append(q.ops, end)
+}
+
+// priority returns when the operation or its transaction began, as in register.Intent.
+func (o *linearizableOp) priority() uint64 {
+	if o.op.Kind == register.Intend {
+		return o.op.Txn.Intent.Priority
+	}
+	return uint64(time.UnixMilli(o.op.Earliest).UnixNano())
+}
+
+func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.settling > 0 }
+
+// due returns when onTimer has work to do, or zero.
+func (q *waiting) due() time.Time {
+	if len(q.ops) == 0 {
+		return time.Time{}
+	}
+	return q.settleAt
+}
+
+// onTimer returns the intent that the caller must settle now, or nil.
+func (q *waiting) onTimer(now time.Time) *register.Intent {
+	if due := q.due(); due.IsZero() || now.Before(due) {
+		return nil
+	}
+	q.settleAt = time.Time{}
+	q.settling++
+	return q.holder
+}
+
+// isEndingIntent reports whether the proposer has a Resolve or a Release to execute.
+func (kp *keyProposer) isEndingIntent() bool {
+	for _, o := range kp.ops {
+		if o.op.EndsIntent() {
+			return true
+		}
+	}
+	return false
+}
+
+// stopWaiting returns the waiting operations in the order in which the caller must enqueue them. It
+// parks those that an open turn excludes.
+func (kp *keyProposer) stopWaiting(w *actions) (list []*linearizableOp) {
+	slices.SortStableFunc(kp.waiting.ops, func(a, b completion) int { return cmp.Compare(a.priority(), b.priority()) })
+	for _, end := range kp.waiting.ops {
+		if end.op.Kind == register.Get && mutants.Enabled(mutants.GetTrustsVerdict) {
+			end.result.Verdict = register.Done
+			w.completions = append(w.completions, end)
+		} else if kp.turn.admit(end.linearizableOp) {
+			list = append(list, end.linearizableOp)
+		}
+	}
+	kp.waiting.ops = nil
+	return list
+}
+
+// onSettled resumes or fails the operations that still wait for the intent. They exist after a
+// success if another node has executed the Resolve or the Release.
+func (kp *keyProposer) onSettled(intent *register.Intent, err error) {
+	var w actions
+	kp.mu.Lock()
+	q := &kp.waiting
+	q.settling--
+	if q.holder != nil && q.holder.Attempt == intent.Attempt {
+		q.holder = nil
+		if err != nil {
+			for _, end := range q.ops {
+				end.settleErr = err
+				w.completions = append(w.completions, end)
+			}
+			q.ops = nil
+		}
+		kp.enqueue(&w, kp.c.opts.HLC.Tick(), kp.stopWaiting(&w)...)
+	}
+	kp.unlockAndRun(&w)
+}
+
+// heldError returns the cause for an operation that has stopped waiting. It does not wrap why,
+// which may describe an operation on the holder's slot.
+func heldError(why error) error {
+	return fmt.Errorf("a transaction holds the key and could not be ended: %v", why) //nolint:errorlint // see above
+}

@@ -1,0 +1,199 @@
+package txn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	protocol "github.com/cambiumdb/cambium/distrib/internal/model/txn"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
+)
+
+const (
+	// maxParallelSteps limits the steps that one transaction has in flight.
+	maxParallelSteps = 64
+	// The pause before a step is repeated doubles within these bounds.
+	minRetryDelay, maxRetryDelay = 10 * time.Millisecond, 320 * time.Millisecond
+)
+
+// executor implements protocol.Registers for one caller.
+type executor struct {
+	c   *Coordinator
+	ctx context.Context
+	// reserve is Request.Reserve. If it is nil, the size of the replies is not limited.
+	reserve func(bytes int) bool
+	// background means that no client waits for the steps.
+	background bool
+}
+
+// newExecutor returns an executor whose steps no node sheds. That would waste the earlier steps, or
+// leave keys held.
+func (c *Coordinator) newExecutor(ctx context.Context) *executor {
+	return &executor{c: c, ctx: admission.WithContinuation(ctx)}
+}
+
+// goBackground calls f concurrently, with an executor that gives up after the timeout.
+func (c *Coordinator) goBackground(timeout time.Duration, f func(*executor)) {
+	rt := c.opts.Linear.Runtime
+	rt.Work.Go(rt.Scheduler, func() {
+		ctx, cancel := rt.Scheduler.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		x := c.newExecutor(ctx)
+		x.background = true
+		f(x)
+	})
+}
+
+// batch is the state of one call of execute.
+type batch struct {
+	*executor
+	steps   []protocol.Step
+	replies []protocol.Reply
+	bytes   int   // of the records in the replies
+	short   bool  // reserve has refused them
+	failure error // why the steps that remain are pointless
+}
+
+// execute runs the steps, and repeats those that are worth it until the context is done. Steps that
+// end an intent then continue in the background.
+func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
+	b := &batch{executor: x, steps: steps, replies: make([]protocol.Reply, len(steps))}
+	pending := make([]int, len(steps))
+	for i := range pending {
+		pending[i] = i
+	}
+	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
+		b.run(pending)
+		pending = slices.DeleteFunc(pending, func(i int) bool { return !b.shouldRepeat(i) })
+		if len(pending) == 0 || b.failure != nil || x.ctx.Err() != nil {
+			break
+		}
+		_ = sched.Sleep(x.ctx, x.c.opts.Linear.Scheduler, delay) // run checks the context
+	}
+	if b.short && b.failure == nil {
+		b.failure = &core.WithheldError{Bytes: b.bytes}
+	}
+	var cleanup []protocol.Step
+	for i := range b.replies {
+		if b.failure != nil && b.replies[i].Verdict == register.Done { // any other verdict says more
+			b.replies[i].Err = b.failure
+		}
+		if b.replies[i].Err != nil && steps[i].Op.EndsIntent() && x.ctx.Err() != nil && !x.background {
+			cleanup = append(cleanup, steps[i])
+		}
+	}
+	if len(cleanup) > 0 {
+		x.c.goBackground(settleTimeout, func(x *executor) { x.execute(cleanup...) })
+	}
+	return b.replies
+}
+
+// run executes the steps with the given indexes once.
+func (b *batch) run(indexes []int) {
+	type ended struct {
+		index  int
+		result *linear.Result
+		err    error
+	}
+	lin := b.c.opts.Linear
+	results := make(chan ended, len(indexes))
+	wake := make(chan struct{}, 1)
+	cancels := make([]func(error), 0, len(indexes))
+	var stop error // once it is set, the steps in flight have been canceled
+	for finished := 0; finished < len(indexes); {
+		if cause := cmp.Or(b.failure, b.ctx.Err()); stop == nil && cause != nil {
+			stop = cause
+			for _, cancel := range cancels {
+				cancel(cause)
+			}
+		}
+		started := len(cancels)
+		switch {
+		case len(results) > 0:
+			e := <-results
+			b.record(e.index, e.result, e.err)
+			finished++
+		case started < len(indexes) && stop != nil:
+			results <- ended{indexes[started], nil, stop}
+			cancels = append(cancels, nil)
+		case started < len(indexes) && started-finished < maxParallelSteps:
+			i := indexes[started]
+			op := b.steps[i].Op
+			op.Retried = b.replies[i].Outcome == register.Unknown && op.ID != distrib.OpID{}
+			cancels = append(cancels, lin.StartOperate(b.ctx, b.steps[i].Key, op, func(r *linear.Result, err error) {
+				results <- ended{i, r, err}
+				sched.Notify(wake)
+			}))
+		case stop != nil:
+			_ = lin.Scheduler.Wait(context.Background(), wake, sched.Forever) // this context is never done
+		default:
+			_ = lin.Scheduler.Wait(b.ctx, wake, sched.Forever) // the loop checks the context
+		}
+	}
+}
+
+// record stores the result of one execution of a step.
+func (b *batch) record(i int, r *linear.Result, err error) {
+	reply := &b.replies[i]
+	if err == nil {
+		*reply = protocol.Reply{Result: r.Result}
+		b.countRecord(reply)
+		return
+	}
+	// An earlier failure explains more than the end of the context.
+	if reply.Err == nil || b.ctx.Err() == nil {
+		reply.Err = err
+	}
+	if e, ok := errors.AsType[*coordinator.Error](err); ok && e.Outcome == coordinator.Unknown {
+		reply.Outcome = register.Unknown
+	}
+	reply.Outcome = max(reply.Outcome, register.Failed)
+	if errors.Is(err, linear.ErrCancelled) {
+		reply.Outcome, reply.Verdict = register.Failed, register.Aborted
+	}
+	if kind := b.steps[i].Op.Kind; (kind == register.Get || kind == register.Intend) && !b.shouldRepeat(i) && b.failure == nil {
+		b.failure = err
+	}
+}
+
+// countRecord applies the limits on size and memory to a reply, and drops a record that exceeds them.
+func (b *batch) countRecord(reply *protocol.Reply) {
+	bytes := coordinator.ValueBytes(reply.Record)
+	if b.reserve == nil || bytes == 0 || !b.readsValues() {
+		return
+	}
+	b.bytes += bytes
+	if b.bytes > distrib.MaxTxnBytes {
+		b.failure = ErrTooLarge
+	}
+	b.short = b.short || b.failure != nil || !b.reserve(b.bytes)
+	if b.short {
+		reply.Record = nil
+	}
+}
+
+// readsValues reports whether the caller needs the values in the replies.
+func (b *batch) readsValues() bool { return !b.steps[0].Op.OmitValues }
+
+// shouldRepeat reports whether to execute a step again. A client can repeat a transaction that has
+// failed, so only a step that leaves it in doubt is repeated after an outage.
+func (b *batch) shouldRepeat(i int) bool {
+	reply, op := &b.replies[i], &b.steps[i].Op
+	switch {
+	case reply.Err == nil:
+		return false
+	case reply.Verdict == register.Aborted, errors.Is(reply.Err, linear.ErrHistoryExpired):
+		return op.ID == distrib.OpID{} // the next execution gets a new ID
+	case op.Kind == register.Resolve:
+		return !b.c.opts.Topology().IsOrphan(b.steps[i].Key)
+	}
+	return (op.Kind == register.Put && reply.Outcome == register.Unknown) || errors.Is(reply.Err, core.ErrOverloaded)
+}
