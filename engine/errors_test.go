@@ -38,17 +38,17 @@ type documented struct {
 // prefixLen returns the length of the pattern's fixed prefix.
 func (d *documented) prefixLen() int { return strings.Index(d.shape+"…", "…") }
 
-// documentedErrors returns the backquoted messages in the first column of every four-column table.
+// documentedErrors returns the backquoted messages in the first column of every three-column table.
 func documentedErrors(t *testing.T) (rows []*documented) {
 	text, err := os.ReadFile("../docs/reference/errors.md")
 	require.NoError(t, err)
 	quoted := regexp.MustCompile("`([^`]+)`")
 	for line := range strings.SplitSeq(string(text), "\n") {
 		cells := strings.Split(line, "|")
-		if len(cells) != 6 {
+		if len(cells) != 5 {
 			continue
 		}
-		sentinel := quoted.FindStringSubmatch(cells[3])
+		sentinel := quoted.FindStringSubmatch(cells[2])
 		for _, m := range quoted.FindAllStringSubmatch(cells[1], -1) {
 			pattern := "^(?s:" + strings.ReplaceAll(regexp.QuoteMeta(m[1]), "…", ".+") + ")$"
 			row := &documented{shape: m[1], pattern: regexp.MustCompile(pattern)}

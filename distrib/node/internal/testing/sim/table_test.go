@@ -136,23 +136,17 @@ var guarantees = []guarantee{
 }
 
 const tableHeader = "# Consistency guarantees\n\n" +
-	"This file is generated from `distrib/node/internal/testing/sim/table_test.go` by\n" +
-	"`go test ./distrib/node/internal/testing/sim -run TestTable -update`. `make test` checks that it is\n" +
-	"up to date and that the tests it names exist. For the concepts, see [the cluster guide](" + concepts + ").\n\n" +
+	"`go test ./distrib/node/internal/testing/sim -run TestTable -update` generates this page.\n" +
+	"[Cluster concepts](" + concepts + ") explains its terms.\n\n" +
 	"| operation | consistency | fault | guarantee | tested by |\n" +
 	"|---|---|---|---|---|\n"
 
 // tableFooter is the text after the table.
 const tableFooter = `
-## Maintenance and recovery
-
-| Event | Effect on the guarantees |
-|---|---|
-| [Backup](../operating/backup.md#what-a-backup-contains) | None. The backup has every write that was acknowledged at QUORUM, ALL or LINEARIZABLE before it began, unless kvctl warns that too many nodes were down. It is not a snapshot across keys. |
-| [Restore](../operating/backup.md#restore-a-backup) | The guarantees start again in a new cluster. Writes after the backup are lost, so a lock may be granted again. Versions continue above all earlier ones if the clocks are right. |
-| [Forced recovery](../operating/runbook.md#lost-etcd-quorum) | Ranges that kept a majority of their replicas lose only writes at ONE, and writes that counted a fallback. In the reported ranges, acknowledged writes may be lost, deleted keys may reappear, and linearizable keys may return to earlier values. Versions continue above all earlier ones if the clock is right. |
-| [Self-healing](../operating/runbook.md#corrupt-file) | A write at ONE is lost if only the damaged replica had it. Otherwise none: that replica neither answers nor votes for the damaged ranges until it has copied them. With too few healthy replicas, requests fail. Accepting the loss has the effects of a forced recovery on those ranges. |
-| [Change of the replication factor](../operating/deploy.md#change-the-replication-factor) | None, as for any topology change. Afterwards QUORUM and ALL refer to the new factor. An R and a W given as numbers may no longer overlap. |
+A [backup](../operating/backup.md#what-a-backup-contains), [healing](../operating/runbook.md#corrupt-file) and a
+[change of the replication factor](../operating/deploy.md#change-the-replication-factor) keep these guarantees. A
+[restore](../operating/backup.md#restore-a-backup), a [forced recovery](../operating/runbook.md#lost-etcd-quorum) and
+[accepting a loss](../operating/runbook.md#corrupt-file) do not.
 `
 
 // TestTable checks that tableFile matches the guarantees above, and that each named test exists.
