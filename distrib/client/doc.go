@@ -31,7 +31,13 @@
 // A get that sets [GetOptions].MaxStaleness accepts an older result. It can be answered from the
 // client's cache, if [Options].CacheBytes is set, or by one of the read replicas of a hot key.
 //
-// There are no transactions across keys. docs/cluster/rules.md has the exact rules.
+// docs/cluster/rules.md has the exact rules.
+//
+// # Transactions
+//
+// [Client.Txn] reads several keys at one moment, or writes them atomically if its conditions hold.
+// [Client.UpdateMany] is the read-modify-write loop on top of it. Transactions and linearizable
+// operations together are strictly serializable. Other reads may see a part of a transaction.
 //
 // # Split keys
 //
@@ -54,7 +60,7 @@
 //
 //   - For an eventually consistent write, copy Error.Ticket to [PutOptions].
 //   - For a linearizable write, copy Error.OpID and Error.Since, and set Retried. Alternatively
-//     call [Client.OpStatus] to learn its status.
+//     call [Client.OpStatus] to learn its status, or [Client.TxnStatus] for a transaction.
 //
 // # Routing and retries
 //

@@ -37,6 +37,9 @@ var (
 	ErrPermissionDenied = errors.New("permission denied")
 	// ErrUnimplemented means that the node does not support the request.
 	ErrUnimplemented = errors.New("unimplemented")
+	// ErrUpgradeRequired means that the request needs a later version of the cluster. Upgrade all
+	// nodes, and run kvctl cluster finalize-upgrade.
+	ErrUpgradeRequired = errors.New("the cluster must be upgraded")
 	// ErrMismatch means that the condition of a linearizable write did not hold, or that the key
 	// was written after its context was read. The write was not applied.
 	ErrMismatch = errors.New("the key is not in the expected state")
@@ -65,6 +68,7 @@ var reasons = map[string]error{
 	api.ReasonTooLarge:         ErrTooLarge,
 	api.ReasonInvalidArgument:  ErrInvalid,
 	api.ReasonUnimplemented:    ErrUnimplemented,
+	api.ReasonUpgradeRequired:  ErrUpgradeRequired,
 	api.ReasonMismatch:         ErrMismatch,
 	api.ReasonAborted:          ErrAborted,
 	api.ReasonIDReused:         ErrIDReused,
@@ -107,7 +111,7 @@ type ReplicaState struct {
 type Error struct {
 	// Op is the name of the operation, such as "put".
 	Op string
-	// Key is the key of the operation, if it has one.
+	// Key is the key of the operation, if it has one. For a transaction, it is the first key.
 	Key []byte
 	// Outcome states whether the operation may have been applied.
 	Outcome Outcome
@@ -132,6 +136,11 @@ type Error struct {
 	// OpID may be zero if the outcome is Failed.
 	OpID  distrib.OpID
 	Since distrib.Timestamp
+	// Items are the items of a transaction whose outcome is Unknown. Pass them, with OpID and Since,
+	// to Client.Txn or Client.TxnStatus.
+	Items []TxnItem
+
+	timedOutInQueue bool // see operation.timedOutInQueue
 }
 
 // Error returns e.Message.

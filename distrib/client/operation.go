@@ -42,6 +42,7 @@ type operation struct {
 	callerRetried bool              // an earlier call with the same identity may have been applied
 	since         distrib.Timestamp // for a linearizable write, the cluster time before any attempt was applied
 	sequence      core.Sequence     // the source of id, or zero if id is not from a sequence
+	txnWrites     [][]byte          // the keys that a transaction writes
 	outcomeKnown  bool              // the operation succeeded or definitely failed
 	stale         staleGet
 	batched       bool // the window of its batch limits the operation, instead of a permit
@@ -54,7 +55,8 @@ type operation struct {
 	candidates  [maxCandidates]*node
 	attempts    [retry.MaxAttempts]attempt
 	numAttempts int
-	progress    *attempt // the unanswered progress probe, if any; see progress.go
+	progress    *attempt      // the unanswered progress probe, if any; see progress.go
+	progressAt  time.Duration // when a progress probe has last succeeded, or 0
 	results     chan attemptResult
 	timer       *time.Timer
 
@@ -99,7 +101,7 @@ func (c *Client) newOperation(name string, key []byte) *operation {
 // the next ID of a sequence.
 func (o *operation) initLinearizable(id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
 	if id == (distrib.OpID{}) {
-		o.sequence = o.client.sequences.Get(o.key)
+		o.sequence = o.client.sequences.Get(o.sequenceKey())
 		id = o.sequence.Next()
 	}
 	o.id, o.linearizable, o.callerRetried = id, true, retried
@@ -107,6 +109,15 @@ func (o *operation) initLinearizable(id distrib.OpID, retried bool, since distri
 		o.since = since
 	}
 	return id[:]
+}
+
+// sequenceKey selects the operation's stripe of the sequence pool. All transactions share one. Each
+// written key keeps a history entry per sequence, and would otherwise collect those of all stripes.
+func (o *operation) sequenceKey() []byte {
+	if o.txnWrites != nil {
+		return nil
+	}
+	return o.key
 }
 
 // run carries out the operation and returns the successful response.
@@ -296,7 +307,9 @@ func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool 
 		return response.GetPut() != nil
 	case *api.SessionRequest_CompareAndSwap:
 		return response.GetCompareAndSwap() != nil
-	case *api.SessionRequest_OpStatus:
+	case *api.SessionRequest_Txn:
+		return len(response.GetTxn().GetResults()) == len(request.GetTxn().GetItems())
+	case *api.SessionRequest_OpStatus, *api.SessionRequest_TxnStatus:
 		return response.GetOpStatus() != nil
 	}
 	return false
@@ -428,6 +441,7 @@ func (o *operation) failure(interrupted error) *Error {
 	if o.outcomeKnown = e.Outcome == Failed; o.outcomeKnown && o.sequence != (core.Sequence{}) {
 		e.OpID = distrib.OpID{} // the sequence will move on, so the caller must not reuse this ID
 	}
+	e.timedOutInQueue = o.timedOutInQueue()
 	switch {
 	case interrupted != nil:
 		e.Reason = interruptionReason(interrupted)
@@ -493,10 +507,13 @@ func (o *operation) free() {
 		<-o.results
 	}
 	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
-		o.client.sequences.Put(o.key, o.sequence)
+		o.client.sequences.Put(o.sequenceKey(), o.sequence)
 	}
 	if !o.readOnly {
 		o.client.stale.noteWrite(o.key, o.client.now())
+	}
+	for _, key := range o.txnWrites {
+		o.client.stale.noteWrite(key, o.client.now())
 	}
 	clear(o.causes)
 	pool := &o.client.operations

@@ -11,6 +11,9 @@ import (
 // node a progress probe, which is a linearizable get of the key. A get does not wait for a turn,
 // and it succeeds only if the node can reach a majority of the key's replicas. The client hedges if
 // the probe fails or stays unanswered.
+//
+// A get does wait for a transaction that holds the key. A transaction's probe therefore omits the
+// value, which makes it a read of a majority that bypasses the key's register.
 const (
 	// probeAfter is the wait before each progress probe.
 	probeAfter = 100 * time.Millisecond
@@ -46,6 +49,7 @@ func (o *operation) probeProgress(t *attempt, now time.Duration) {
 		return
 	}
 	get := &api.GetRequest{Namespace: o.client.opts.Namespace, Key: o.key, Level: Level{Consistency: Linearizable}.toProto(), AcceptCollections: true}
+	get.OmitValues = t.request.GetTxn() != nil
 	p := &attempt{probe: true, results: o.results, request: &api.SessionRequest{
 		TimeoutMs: uint32(ceilMillis(o.hedgeAt - now)), AcceptChunks: true, Op: &api.SessionRequest_Get{Get: get},
 	}}
@@ -62,8 +66,16 @@ func (o *operation) onProgress(r attemptResult) {
 	o.progress = nil
 	// The latest attempt has no session, and no node, if it is a hedge that could not be sent.
 	if t := &o.attempts[o.numAttempts-1]; r.response.GetGet() != nil && o.hedgeAt != 0 && t.session != nil {
+		o.progressAt = r.at
 		o.awaitProgress(t, r.at)
 	}
+}
+
+// timedOutInQueue reports whether the operation has run out of time while its node was answering
+// progress probes.
+func (o *operation) timedOutInQueue() bool {
+	now := o.client.now()
+	return o.progressAt != 0 && now-o.progressAt < probeAfter+maxProbeWait && now >= o.deadline-2*deadlineMargin
 }
 
 func (o *operation) withdrawProbe() {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,20 +42,28 @@ var opStatuses = map[api.OpStatusResponse_Status]OpStatus{
 // delayed attempt cannot apply it later.
 func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, since distrib.Timestamp) (OpStatus, error) {
 	const name = "op-status"
-	err := c.namespace.Load().CheckKey(key)
-	if err == nil && (id == distrib.OpID{} || since == 0) {
-		err = errors.New("the operation ID or its start time is zero; pass OpID and Since from the error of a linearizable write")
-	}
-	if err != nil {
+	if err := cmp.Or(c.namespace.Load().CheckKey(key), checkStatusQuery(id, since)); err != nil {
 		return HistoryExpired, invalid(name, key, err)
 	}
+	request := &api.OpStatusRequest{Namespace: c.opts.Namespace, Key: bytes.Clone(key), OpId: id[:], Since: uint64(since)}
+	return c.queryStatus(ctx, name, [][]byte{key}, func(bool) *api.SessionRequest {
+		return &api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: request}}
+	})
+}
+
+func checkStatusQuery(id distrib.OpID, since distrib.Timestamp) error {
+	if id == (distrib.OpID{}) || since == 0 {
+		return errors.New("the operation ID or its start time is zero; pass OpID and Since from the error of a linearizable write")
+	}
+	return nil
+}
+
+// queryStatus asks for the status of a write of the given keys.
+func (c *Client) queryStatus(ctx context.Context, name string, keys [][]byte, newRequest func(bool) *api.SessionRequest) (OpStatus, error) {
+	key := keys[0]
 	op := c.newOperation(name, key)
 	defer op.free()
-	op.readOnly = true
-	request := &api.OpStatusRequest{Namespace: c.opts.Namespace, Key: op.key, OpId: id[:], Since: uint64(since)}
-	op.newRequest = func(bool) *api.SessionRequest {
-		return &api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: request}}
-	}
+	op.readOnly, op.newRequest = true, newRequest
 	response, err := op.run(ctx)
 	if err != nil {
 		return HistoryExpired, err
@@ -67,7 +76,9 @@ func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, sinc
 			Message: fmt.Sprintf("%s %q: %s", name, key, err), Cause: err}
 	}
 	if status != Aborted { // the write may have been applied after it ended
-		c.stale.noteWrite(key, c.now())
+		for _, key := range keys {
+			c.stale.noteWrite(key, c.now())
+		}
 	}
 	return status, nil
 }

@@ -21,11 +21,13 @@ type Expected struct {
 	Value []byte
 	// Absent expects that the key has no value: it was never written, was deleted or has expired.
 	Absent bool
+	// Exists expects that the key has at least one value.
+	Exists bool
 	// WrittenBy, if not zero, expects that the key has exactly one value, and that the
 	// linearizable write with this ID created it.
 	WrittenBy distrib.OpID
 	// Context expects that the key has not been written since the read that returned this
-	// context. It is the only condition that can replace several siblings.
+	// context. Only it and Exists can replace several siblings.
 	Context []byte
 
 	// Type is the type that the key's value must have. It applies only if Value is set.
@@ -134,6 +136,8 @@ func (e Expected) setOn(r *api.CompareAndSwapRequest) {
 		r.ExpectType = api.ValueType(e.Type)
 	case e.Absent:
 		r.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
+	case e.Exists:
+		r.Expect = &api.CompareAndSwapRequest_ExpectExists{ExpectExists: true}
 	case e.WrittenBy != distrib.OpID{}:
 		r.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: e.WrittenBy[:]}
 	default:

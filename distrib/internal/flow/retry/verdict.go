@@ -26,7 +26,7 @@ const (
 func (s *State) Classify(r *api.SessionResponse, retried bool) Verdict {
 	f := r.GetFailure()
 	if f == nil {
-		if swap := r.GetCompareAndSwap(); swap != nil && !swap.GetSwapped() && !s.mismatchIsFinal(retried) {
+		if isMismatch(r) && !s.readOnly && !s.mismatchIsFinal(retried) {
 			return Failed
 		}
 		return OK
@@ -62,6 +62,12 @@ func (s *State) classifyFailure(f *api.Failure, retried bool) Verdict {
 		return Overloaded
 	}
 	return Failed
+}
+
+// isMismatch reports whether r is the result of a swap or a transaction whose condition was false.
+func isMismatch(r *api.SessionResponse) bool {
+	swap, txn := r.GetCompareAndSwap(), r.GetTxn()
+	return (swap != nil && !swap.GetSwapped()) || (txn != nil && !txn.GetApplied())
 }
 
 func isFailed(f *api.Failure) bool { return f.GetOutcome() == api.Failure_FAILED }
