@@ -188,8 +188,8 @@ soak: ## long fault tests, the largest campaigns and 1,000 simulated nodes (hour
 	.ci/soak $(STEPS)
 
 .PHONY: sim
-sim: ## simulate SEEDS clusters, starting at seed FROM
-	$(GO) test -count=1 -timeout 0 $(SIM) -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
+sim: ## simulate SEEDS clusters, starting at seed FROM; TXNS=1 takes only seeds with transactions
+	$(GO) test -count=1 -timeout 0 $(SIM) -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) $(if $(TXNS),-txns) -v
 
 .PHONY: bench
 bench: build peers ## run the benchmarks (about six hours) and write docs/results/benchmarks.md; STEPS="mission deep" selects steps

@@ -8,7 +8,6 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	protocol "github.com/cambiumdb/cambium/distrib/internal/model/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
@@ -17,7 +16,7 @@ import (
 const (
 	// maxSlotIdle is the time after which Sweep may have changed the version of an unused slot.
 	maxSlotIdle = SweepInterval / 2
-	// candidatesPerNode bounds the search for a slot whose first owner is this node.
+	// candidatesPerNode bounds the search for a slot without a penalty.
 	candidatesPerNode = 8
 )
 
@@ -35,12 +34,13 @@ type slotPool struct {
 type slot struct {
 	protocol.Slot
 	token  ring.Token
-	epoch  uint64 // in which the slot was chosen
 	usedAt time.Time
+	// The epoch in which the slot was chosen, and its penalty then.
+	epoch   uint64
+	penalty int
 }
 
-// take returns a slot for one attempt, in a cluster with that many nodes. It prefers a slot that
-// this node proposes for, which saves forwarding, and avoids one whose owners are down.
+// take returns a slot for one attempt, in a cluster with that many nodes.
 func (p *slotPool) take(nodes int) *slot {
 	view, release := p.rt.View()
 	defer release()
@@ -49,7 +49,7 @@ func (p *slotPool) take(nodes int) *slot {
 	for len(p.idle) > 0 {
 		s := p.idle[len(p.idle)-1]
 		p.idle = p.idle[:len(p.idle)-1]
-		if available, local := p.inspect(view, s); available && (local || s.epoch == view.Epoch()) {
+		if penalty := p.penaltyOf(view, s); penalty == 0 || (penalty <= s.penalty && s.epoch == view.Epoch()) {
 			s.HasVersion = s.HasVersion && p.rt.Clock.Now().Sub(s.usedAt) < maxSlotIdle
 			return s
 		}
@@ -57,11 +57,11 @@ func (p *slotPool) take(nodes int) *slot {
 	var best *slot
 	for range candidatesPerNode * (nodes + 1) {
 		s := p.newCandidate(view.Epoch())
-		available, local := p.inspect(view, s)
-		if available || best == nil {
+		s.penalty = p.penaltyOf(view, s)
+		if best == nil || s.penalty < best.penalty {
 			best = s
 		}
-		if available && local {
+		if best.penalty == 0 {
 			break
 		}
 	}
@@ -79,10 +79,18 @@ func (p *slotPool) newCandidate(epoch uint64) *slot {
 	return &slot{token: ring.TokenOf(core.SlotKey(attempts.Next())), Attempts: attempts, epoch: epoch}
 }
 
-// inspect reports whether a majority of the owners of s is up, and whether this node is the first.
-func (p *slotPool) inspect(view *ring.View, s *slot) (available, local bool) {
-	g := register.Group{Replicas: view.AppendReplicas(make([]ring.Replica, 0, ring.DefaultReplicas), s.token)}
-	return g.Quorum(func(i int) bool { return p.rt.Liveness(g.Replicas[i].Node) != core.Down }), g.Index(p.rt.Self) == 0
+// penaltyOf returns 0 if all owners of s are up and this node is the first, which saves forwarding.
+// An owner that is down counts more, because the slot must survive this node's failure too.
+func (p *slotPool) penaltyOf(view *ring.View, s *slot) (penalty int) {
+	for i, owner := range view.AppendReplicas(make([]ring.Replica, 0, ring.DefaultReplicas), s.token) {
+		if i == 0 && owner.Node != p.rt.Self {
+			penalty++
+		}
+		if p.rt.Liveness(owner.Node) == core.Down {
+			penalty += 2
+		}
+	}
+	return penalty
 }
 
 // put returns a slot after an attempt. It drops one whose owners have not answered.

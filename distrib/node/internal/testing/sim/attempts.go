@@ -48,6 +48,9 @@ func (c *client) send(x *operation, kind requestKind, retried bool, done func(*a
 	if !w.healing {
 		timeout = w.upTo(50*time.Millisecond, 300*time.Millisecond, time.Second, 2500*time.Millisecond)
 	}
+	if x.txn != nil { // it takes more rounds
+		a.hedgeDelay, timeout = 3*a.hedgeDelay, min(3*timeout, 5*time.Second)
+	}
 	a.deadline = w.now + timeout
 	w.after(timeout, func() { a.end(nil) })
 	a.state = retry.New(retry.Options{
@@ -157,8 +160,10 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 	p.after(delay, func() {
 		w.trace("execute", a.c.id, p.n.id, shortOp(x.Op))
 		if !hasTicket && usesClock() {
-			x.executedAt = append(x.executedAt, w.now)
-			w.noteClock(x, p, 0)
+			for _, part := range x.parts() {
+				part.executedAt = append(part.executedAt, w.now)
+				w.noteClock(part, p, 0)
+			}
 		}
 		if x.onExecute != nil && a.kind == applyRequest {
 			x.onExecute(p)
@@ -166,7 +171,12 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 		unchecked, unnoticed := !p.canMeasure() && len(p.knownClocks()) == 1, p.unnoticedRemovals()
 		cancel := p.Service.Start(&deadlineContext{context.Background(), p, p.monotonic().Add(timeout)}, q, func(r *api.SessionResponse) {
 			if !hasTicket && usesClock() {
-				w.noteClock(x, p, ageOf(r.GetGet()))
+				for _, part := range x.parts() {
+					w.noteClock(part, p, ageOf(r.GetGet()))
+				}
+			}
+			if x.txn != nil {
+				x.txn.onResponse(p, r)
 			}
 			w.checkResponse(x, r)
 			a.after(w.delay(), func() {
@@ -191,7 +201,7 @@ func (w *world) checkResponse(x *operation, r *api.SessionResponse) {
 		k.onReserved(w, x, versionOf(t))
 	}
 	var committed distrib.OpID
-	if r.GetPut() != nil || swap.GetSwapped() || r.GetOpStatus().GetStatus() == api.OpStatusResponse_COMMITTED {
+	if r.GetPut() != nil || swap.GetSwapped() || (r.GetOpStatus().GetStatus() == api.OpStatusResponse_COMMITTED && x.txn == nil) {
 		committed = x.Op
 	}
 	context := r.GetPut().GetContext()

@@ -149,13 +149,7 @@ func (t *trial) run(operations []func() *operation, done func(served bool)) {
 // key. During a topology change, they must be a majority of the old and of the new owners.
 func (t *trial) applies() bool {
 	w, coordinator := t.w, t.participants[0]
-	var left []*process
-	for _, p := range t.participants {
-		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] }
-		if p.isSound(t.key) && !slices.ContainsFunc(left, isCut) {
-			left = append(left, p)
-		}
-	}
+	left := w.soundAndConnected(t.participants, t.key)
 	if len(left) == 0 || left[0] != coordinator || !hasNode(w.meta.topology.Members, coordinator.n) {
 		return false
 	}
@@ -163,14 +157,42 @@ func (t *trial) applies() bool {
 	if c := w.meta.topology.Change; c != nil && !hasNode(c.Next, coordinator.n) { // a leaving node refuses writes
 		return false
 	}
+	// A held key also needs the slot of its transaction.
+	if intent := w.history.of(string(t.key)).highest.Value.Intent; intent != nil {
+		slot, helpers := core.SlotKey(intent.Attempt), slices.Clone(left)
+		for _, n := range w.owners(slot) {
+			if n.running != nil && !slices.Contains(helpers, n.running) {
+				helpers = append(helpers, n.running)
+			}
+		}
+		if !w.formMajority(w.soundAndConnected(helpers, slot), slot) {
+			return false
+		}
+	}
+	return w.formMajority(left, t.key)
+}
+
+// soundAndConnected returns the processes that are sound for a key and can reach the earlier ones.
+func (w *world) soundAndConnected(list []*process, key []byte) (left []*process) {
+	for _, p := range list {
+		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] }
+		if p.isSound(key) && !slices.ContainsFunc(left, isCut) {
+			left = append(left, p)
+		}
+	}
+	return left
+}
+
+// formMajority reports whether sound processes include enough owners to serve a key.
+func (w *world) formMajority(list []*process, key []byte) bool {
 	for _, config := range []ring.ConfigSet{ring.Outgoing, ring.Incoming} {
 		owners, sound := 0, 0
-		for _, owner := range w.meta.view.Replicas(ring.TokenOf(t.key)) {
+		for _, owner := range w.meta.view.Replicas(ring.TokenOf(key)) {
 			if owner.Configs&config == 0 {
 				continue
 			}
 			owners++
-			if t.isParticipant(owner.Node) && !w.nodes[owner.Node-1].awaitsOtherOwner() {
+			if n := w.nodes[owner.Node-1]; slices.Contains(list, n.running) && !n.awaitsOtherOwner() {
 				sound++
 			}
 		}
@@ -178,7 +200,7 @@ func (t *trial) applies() bool {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(left, (*process).isOutvoted)
+	return !slices.ContainsFunc(list, (*process).isOutvoted)
 }
 
 func (t *trial) isParticipant(id uint64) bool {

@@ -110,10 +110,12 @@ func (c *client) apply(x *operation, retried bool) {
 		switch f := s.Reported(); {
 		case r.GetPut() != nil:
 			c.onPut(x, r.GetPut())
+		case r.GetTxn() != nil:
+			c.onTxn(x.txn, r.GetTxn())
 		case r != nil:
 			x.Mismatch = !r.GetCompareAndSwap().GetSwapped()
 			c.onValues(x, r.GetCompareAndSwap().GetCurrent())
-		case !retried && !x.reissued && !x.oneCall && retry.NeedsNewIdentity(f.GetReason(), s.Ambiguous()):
+		case !retried && !x.reissued && !x.oneCall && x.txn == nil && retry.NeedsNewIdentity(f.GetReason(), s.Ambiguous()):
 			c.reissue(x)
 		case s.Ambiguous():
 			c.onUnknown(x)
@@ -257,6 +259,11 @@ func (c *client) complete(x *operation, outcome check.Outcome, r *response) {
 	w := c.w
 	x.Outcome, x.Return = outcome, int64(w.now)
 	w.trace("done", c.id, uint64(outcome), &x.Step, x.Version)
+	if x.txn != nil {
+		c.completeTxn(x.txn)
+		x.then(r)
+		return
+	}
 	w.history.record(w, x)
 	if r != nil {
 		c.latest[x.Key] = r

@@ -5,11 +5,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -33,6 +36,12 @@ func TestRequestCosts(t *testing.T) {
 
 		resolve = (*costedKey).resolve
 
+		readTwo  = func(k *costedKey, _ api.Consistency) { k.txn(&api.TxnItem{}) }
+		writeTwo = func(k *costedKey, _ api.Consistency) { k.txn(&api.TxnItem{Write: &api.TxnItem_Value{Value: k.value}}) }
+		failTwo  = func(k *costedKey, _ api.Consistency) {
+			k.txn(&api.TxnItem{Expect: &api.TxnItem_ExpectAbsent{ExpectAbsent: true}, Write: &api.TxnItem_Value{}})
+		}
+
 		watchKey    = func(k *costedKey, level api.Consistency) { k.watch(level, false) }
 		watchPrefix = func(k *costedKey, level api.Consistency) { k.watch(level, true) }
 
@@ -43,8 +52,9 @@ func TestRequestCosts(t *testing.T) {
 		promoteAlways  = func(k *costedKey, _ api.Consistency) { k.namespace = alwaysLinearizable }
 		useSecondOwner = func(k *costedKey, _ api.Consistency) { k.owner = 1 }
 	)
-	s := newScript(t, core.SyncNow)
-	for _, n := range s.nodes {
+	// With three nodes, a transaction's slot has the same owners as its keys.
+	five, three := newScript(t, core.SyncNow), newScriptOf(t, 3, core.SyncNow, 0)
+	for _, n := range slices.Concat(five.nodes, three.nodes) {
 		n.store.OnChange = nil // the history knows nothing of these writes
 	}
 	for i, row := range []struct {
@@ -93,8 +103,20 @@ func TestRequestCosts(t *testing.T) {
 		{"failed swap", linearizable, steps{remove}, steps{swap}, cost{1, 1, 3, 0, 0, 0}},
 		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
 		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 5, 3, 2}},
+
+		// The lookups and writes leave out those of the slot. The two keys' queries return at different
+		// times, so their accepts count as two rounds.
+		{"transaction that reads two keys", linearizable, steps{writeTwo}, steps{readTwo}, cost{2, 4, 12, 0, 0, 0}},
+		{"transaction that writes two keys", linearizable, steps{writeTwo}, steps{writeTwo}, cost{5, 11, 30, 22, 13, 12}},
+		{"transaction with promote always", linearizable, steps{promoteAlways, writeTwo}, steps{writeTwo}, cost{3, 9, 26, 22, 13, 12}},
+		{"transaction with a false condition", linearizable, steps{writeTwo}, steps{failTwo}, cost{5, 11, 24, 16, 10, 12}},
 	} {
 		for run := range 3 { // the keys have different owners
+			s := five
+			if strings.HasPrefix(row.name, "transaction") {
+				s = three
+				s.until("all slots are retired", func() bool { return !s.hasOpenTransactions() })
+			}
 			k := &costedKey{s: s, key: fmt.Appendf(nil, "cost%d.%d/", i, run), value: bytes.Repeat([]byte("v"), 1000)}
 			assert.Equal(t, row.want, k.measure(row.level, row.before, row.request), "%s at %s, run %d", row.name, row.level, run)
 		}
@@ -229,4 +251,15 @@ func (k *costedKey) swap(api.Consistency) {
 	q := &api.CompareAndSwapRequest{Namespace: k.namespaceName(), Key: k.key, Value: k.value}
 	q.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: k.value}
 	k.call(&api.SessionRequest{Op: &api.SessionRequest_CompareAndSwap{CompareAndSwap: q}})
+}
+
+// txn runs a transaction with the same item for the key, and for another one with the same owners.
+func (k *costedKey) txn(item *api.TxnItem) {
+	first, second := proto.CloneOf(item), proto.CloneOf(item)
+	first.Key = k.key
+	for i := 0; i == 0 || !slices.Equal(k.s.owners(k.namespace.Stored(second.Key)), k.s.owners(k.stored())); i++ {
+		second.Key = fmt.Append(slices.Clone(k.key), i)
+	}
+	q := &api.TxnRequest{Namespace: k.namespaceName(), Items: []*api.TxnItem{first, second}}
+	k.call(&api.SessionRequest{Op: &api.SessionRequest_Txn{Txn: q}})
 }

@@ -46,6 +46,8 @@
 //   - A third of the seeds use only eventual operations. The others also have keys with only
 //     linearizable operations, such as counters and locks, and keys that receive both kinds; see
 //     workload.go. Half of the keys without eventual writes are in a namespace with promote always.
+//   - In three of ten seeds, clients also run transactions on the linearizable and the mixed keys;
+//     see txn.go.
 //   - An eventual write gets a ticket and stores it, with retries and hedging in both steps.
 //     Some tickets are abandoned, and some puts take one call and are never retried.
 //   - After an unknown outcome, a caller may retry with the same identity, up to 15 seconds later,
@@ -102,6 +104,8 @@
 //   - The clients' history passes check.Verify. The exceptions to its rules are verified for each
 //     write from the contents of the disks, and counted; see losses.go and expiry.go. A read at
 //     ONE may be stale if its replica has been removed (unnoticedRemovals).
+//   - Transactions are atomic, and strictly serializable together with the linearizable operations.
+//     No intent or commit record remains at the end; see txn_check.go.
 //   - No dot is issued twice, no write is applied with two dots, and each value that is read equals
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
 //   - After each crash, a disk's indexes and digests match its records or are marked as untrusted.

@@ -15,11 +15,12 @@ import (
 // history records the clients' operations, the versions that the nodes store, and the violations
 // found so far.
 type history struct {
-	operations []*operation // completed
-	keys       map[string]*keyHistory
-	listings   []*listing // completed
-	violations []string
-	pages      map[string][]byte // HTML visualizations of the keys that were not linearizable
+	operations   []*operation // completed
+	keys         map[string]*keyHistory
+	listings     []*listing     // completed
+	transactions []*transaction // completed
+	violations   []string
+	pages        map[string][]byte // HTML visualizations of the keys that were not linearizable
 }
 
 // keyHistory is the history of one key.
@@ -130,6 +131,9 @@ func (h *history) verify(w *world) {
 			}
 		}
 		all.Steps = append(all.Steps, x.Step)
+	}
+	if w.transacts {
+		h.verifyTransactions(w)
 	}
 	for _, l := range h.listings {
 		l.verify(w)

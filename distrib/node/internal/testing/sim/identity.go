@@ -50,7 +50,7 @@ func (k *keyHistory) onReserved(w *world, x *operation, v distrib.Sibling) {
 // onMerge is called when a node sends a record to a replica. The replica does not store a version
 // that it has already overwritten, but it still acknowledges it.
 func (h *history) onMerge(w *world, key []byte, record core.Record) {
-	if w.large == nil && !w.unobserved && !isReusedKey(key) {
+	if w.large == nil && !w.unobserved && !isReusedKey(key) && !core.IsSlot(key) {
 		for _, v := range record {
 			h.of(string(key)).identify(w, v)
 		}
@@ -74,6 +74,10 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 	if err != nil || !isHead {
 		return
 	}
+	if core.IsSlot(key) {
+		n.w.onSlotStored(key)
+		return
+	}
 	if isReusedKey(key) {
 		n.w.reuse.onStore(n, key)
 		return
@@ -88,6 +92,10 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 		s := must(register.DecodeState(head.Register))
 		s.Value.Record = append(s.Value.Record, record...) // an inline register omits its record
 		n.w.trace("register", n.id, s.Value.Version, k.key, s.Promised, s.Accepted, recordString(s.Value.Record))
+		if intent := s.Value.Intent; intent != nil {
+			n.w.trace("intent", n.id, intent.SlotVersion, k.key, shortOp(intent.Attempt))
+			n.w.checkFinalized()
+		}
 		k.onAccepted(s)
 	}
 	if isRegister {

@@ -33,9 +33,9 @@ type script struct {
 	put     *operation
 }
 
-func newScript(t *testing.T, sync core.Sync) *script { return newScriptWithCost(t, sync, 0) }
+func newScript(t *testing.T, sync core.Sync) *script { return newScriptOf(t, 5, sync, 0) }
 
-func newScriptWithCost(t *testing.T, sync core.Sync, requestCost time.Duration) *script {
+func newScriptOf(t *testing.T, nodes int, sync core.Sync, requestCost time.Duration) *script {
 	key := []byte("key")
 	w := &world{rng: rand.New(rand.NewPCG(1, 1)), hash: xxh3.New(), coverage: Coverage{}}
 	w.history = history{keys: map[string]*keyHistory{}, pages: map[string][]byte{}}
@@ -44,7 +44,7 @@ func newScriptWithCost(t *testing.T, sync core.Sync, requestCost time.Duration) 
 		sync: sync, maxDelay: time.Millisecond, maxSyncTime: time.Millisecond, maxWatchLag: 50 * time.Millisecond,
 		maxFaultTime: time.Second, faultKinds: []fault{pause}, requestCost: requestCost,
 	}
-	w.bootstrap(5)
+	w.bootstrap(nodes)
 	t.Cleanup(w.killAll)
 	w.startCluster(true)
 	w.healing = true // prevents random faults

@@ -38,6 +38,15 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.ShareCopyAcrossLevels:     hasStaleReaders,
 }
 
+// txnMutants lists the mutants of transactions that the simulator must detect. The exploration in
+// package model/txn detects all except the first.
+var txnMutants = []mutants.Mutant{
+	mutants.GetTrustsVerdict, mutants.HoldOnlyWrittenKeys, mutants.SnapshotIgnoresVersions, mutants.SnapshotReadsOnce,
+	mutants.IntendIgnoresHistory, mutants.CommitIgnoresSlotVersion, mutants.AbortLeavesSlot, mutants.ReuseUnfinishedSlot,
+	mutants.RetireUnfinishedSlot, mutants.ResolveAnyAttempt, mutants.ResolveLateIntent, mutants.PutIgnoresIntent,
+	mutants.GetIgnoresIntent, mutants.StatusIgnoresIntent, mutants.ReplyBeforeResolve, mutants.RejectWithoutCancel,
+}
+
 func hasCorruption(seed uint64) bool {
 	return slices.Contains(newWorld(Options{Seed: seed}).faultKinds, corrupt)
 }
@@ -60,9 +69,16 @@ func hasOnlyEventualKeys(seed uint64) bool {
 // TestSeeds runs them, fails with the mutant and passes without it.
 func TestMutants(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // most allocations are short-lived
+	list := slices.Clone(txnMutants)
 	for mutant := mutants.None + 1; mutant < mutants.NumSimulated; mutant++ {
+		list = append(list, mutant)
+	}
+	for _, mutant := range list {
 		t.Run(mutant.String(), func(t *testing.T) {
 			found := tally{only: seedsFor[mutant]}
+			if slices.Contains(txnMutants, mutant) {
+				found.only = hasTransactions
+			}
 			mutants.Enable(mutant)
 			found.run(1, 1001)
 			mutants.Enable(mutants.None)

@@ -33,6 +33,9 @@ type operation struct {
 	repair           bool
 	allowUncommitted bool
 
+	txn   *transaction // set if the operation stands for a whole transaction
+	inTxn bool         // the operation is a part of a transaction
+
 	via         *node // if set, is the first candidate
 	maxNodes    int   // limits the candidates
 	retriesLeft int   // how often the caller repeats the write after an unknown outcome
@@ -154,6 +157,9 @@ func clientOf(op distrib.OpID) uint64 { return uint64(op[7]) }
 
 // request returns the message for an attempt of x. retried is set if another may be applied.
 func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest {
+	if x.txn != nil {
+		return x.txn.request(kind, retried)
+	}
 	key, namespace := []byte(x.Key), namespaceOf(x.Key)
 	if namespace != "" {
 		key, _ = (&core.Namespace{Name: namespace}).Cut(key)

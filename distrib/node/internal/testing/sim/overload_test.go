@@ -39,7 +39,7 @@ func (t *loadTally) p99() time.Duration {
 }
 
 func newLoad(t *testing.T, level api.Consistency) *load {
-	l := &load{script: newScriptWithCost(t, core.SyncNow, time.Millisecond), level: level, timeout: 5 * time.Second, tally: &loadTally{}}
+	l := &load{script: newScriptOf(t, 5, core.SyncNow, time.Millisecond), level: level, timeout: 5 * time.Second, tally: &loadTally{}}
 	for _, n := range l.nodes {
 		n.store.OnChange = nil // the history knows nothing of these writes
 	}

@@ -24,6 +24,10 @@ const reapAfter = 100 * time.Millisecond
 func (p *process) onReap(key []byte, record core.Record) {
 	w := p.w
 	w.trace("reaped", p.n.id, 0, string(key), recordString(record))
+	if core.IsSlot(key) {
+		w.count("transactions", "slot reaped")
+		return
+	}
 	w.stats.Reaped++
 	if w.modes[string(key)] != eventual && !w.healing {
 		w.stats.ReapedLinear++

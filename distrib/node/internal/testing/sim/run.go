@@ -109,6 +109,7 @@ type scenario struct {
 	repairInterval  time.Duration // see server.Options
 	syncCrashScale  time.Duration // the time between calls at which a crash site counts as rare; 0 disables those crashes
 	storageFaults   []fault       // these occur in addition to faultKinds
+	transacts       bool          // see txn.go
 	typedValues     bool          // see values.go
 	dropWakeUps     bool          // see server.Options
 }
@@ -144,6 +145,9 @@ func Run(o Options) *Result {
 	}
 	if hasPartition(o.Seed) {
 		w.scanLoop(w.addClient(), w.randomRange)
+	}
+	if w.transacts {
+		w.expectTransactions()
 	}
 	if hasWatchers(o.Seed) {
 		w.startWatchers()
@@ -302,6 +306,9 @@ func newWorld(o Options) *world {
 	w.bootstrap(nodes)
 	w.modes = map[string]keyMode{}
 	first := r.IntN(3) * (1 + r.IntN(2)) // 0 means that no key is linearizable
+	if w.transacts = hasTransactions(o.Seed); w.transacts {
+		keys = max(keys, 3)
+	}
 	for i := range keys + w.coldKeys {
 		key, mode := fmt.Appendf(nil, "key%d", i), eventual
 		if j := keys + w.coldKeys - 1 - i; j < len(collidingKeys) {
@@ -310,13 +317,17 @@ func newWorld(o Options) *world {
 		if first > 0 && !w.piles && i < keys {
 			mode = keyMode((i + first) % int(numKeyModes))
 		}
+		forTxns := w.transacts && i < min(keys, 5)
+		if forTxns {
+			mode = []keyMode{linearOnly, linearOnly, linearOnly, mixed, linearOnly}[i]
+		}
 		if i >= keys && hasMinorityWrites(o.Seed) {
 			mode = mixed
 		}
 		if mode == eventual && r.IntN(5) == 0 {
 			key = lastWriteWins.Stored(key)
 		}
-		if mode != eventual && mode != mixed && r.IntN(2) == 0 {
+		if mode != eventual && mode != mixed && ((forTxns && o.Seed%19 < 7) || (!forTxns && r.IntN(2) == 0)) {
 			key = alwaysLinearizable.Stored(key)
 		}
 		if hasPartition(o.Seed) && namespaceOf(string(key)) == "" {
@@ -366,6 +377,7 @@ func (w *world) checkFinalState() []string {
 	if w.reuse != nil {
 		w.reuse.checkReclaimed()
 	}
+	w.checkNoIntents()
 	w.checkConvergence()
 	w.checkDigests()
 	w.checkNoStrandedData()

@@ -21,6 +21,7 @@ var (
 	oneSeed   = flag.Uint64("seed", 0, "the seed for TestSeed")
 	manySeeds = flag.Uint64("seeds", 0, "number of seeds for TestSeeds (default 300, or 32 with -short)")
 	fromSeed  = flag.Uint64("from", 1, "the first seed for TestSeeds")
+	onlyTxns  = flag.Bool("txns", false, "make TestSeeds run and count only the seeds with transactions")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -57,12 +58,20 @@ func TestSeeds(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // most allocations are short-lived
 	var many tally
 	began := time.Now()
-	end := *fromSeed + *manySeeds
+	if *onlyTxns {
+		many.only = hasTransactions
+	}
+	end := *fromSeed
+	for selected := uint64(0); selected < *manySeeds; end++ {
+		if !*onlyTxns || hasTransactions(end) {
+			selected++
+		}
+	}
 	for first := *fromSeed; first < end; first += 1000 {
 		next := min(first+1000, end)
 		many.run(first, next)
 		many.requireNoFailure(t)
-		t.Logf("%d seeds done, next seed %d: %v; %v", next-*fromSeed, next, &many, time.Since(began).Round(time.Second))
+		t.Logf("%d seeds done, next seed %d: %v; %v", many.seeds, next, &many, time.Since(began).Round(time.Second))
 	}
 	countCrashSites(t, many.coverage)
 	t.Logf("occurrences of rare situations; a zero fails a run of 2,000 seeds or more:\n%v", many.coverage)
@@ -99,6 +108,7 @@ type tally struct {
 	only func(seed uint64) bool // if not nil, selects the seeds to run
 
 	mu       sync.Mutex // guards the fields below
+	seeds    int
 	events   uint64
 	traces   uint64 // sum of the trace hashes, which does not depend on their order
 	sum      Stats
@@ -155,6 +165,7 @@ func (a *tally) add(seed uint64, r *Result) {
 		a.coverage = Coverage{}
 	}
 	a.coverage.Add(r.Coverage)
+	a.seeds++
 	a.events += r.Events
 	a.traces += r.Trace
 	sum := &a.sum

@@ -63,6 +63,8 @@ func (c *client) next() {
 		}
 		c.stickyKey = ""
 		switch mode := w.modes[key]; {
+		case w.allowsTransactions(key) && w.chance(600):
+			c.transact(key)
 		case w.isIdle(key):
 			c.idle(key, mode == eventual || (mode == mixed && w.chance(500)))
 		case w.piles && key == string(w.keys[0]):

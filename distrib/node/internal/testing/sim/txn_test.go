@@ -1,0 +1,174 @@
+package sim
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+)
+
+// newTxnScript returns a cluster of five nodes whose history does not follow its keys.
+func newTxnScript(t *testing.T, keys int) *script {
+	s := newScript(t, core.SyncNow)
+	s.unobserved, s.keys, s.tokens = true, nil, nil
+	for i := range keys {
+		s.keys = append(s.keys, fmt.Appendf(nil, "account%d", i))
+		s.tokens = append(s.tokens, ring.TokenOf(s.keys[i]))
+	}
+	slices.SortFunc(s.tokens, ring.Token.Compare)
+	return s
+}
+
+func (s *script) hasOpenTransactions() bool {
+	return slices.ContainsFunc(s.nodes, func(n *node) bool { return n.process != nil && n.process.hasOpenTransaction() })
+}
+
+// start sends a request to a node, with the default timeout.
+func (s *script) start(via *node, q *api.SessionRequest, done func(*api.SessionResponse)) {
+	const timeout = 5 * time.Second
+	p := via.process
+	p.after(0, func() {
+		cancel := p.Service.Start(&deadlineContext{context.Background(), p, p.monotonic().Add(timeout)}, q, done)
+		p.after(timeout, func() { cancel(context.DeadlineExceeded) })
+	})
+}
+
+// call returns the response to a request, which must succeed.
+func (s *script) call(via *node, q *api.SessionRequest) (response *api.SessionResponse) {
+	s.start(via, q, func(r *api.SessionResponse) { response = r })
+	s.until("the request ends", func() bool { return response != nil })
+	require.Nil(s.t, response.GetFailure())
+	return response
+}
+
+// txnRequest returns a transaction that writes value to all keys, or reads them if it is empty.
+func txnRequest(value string, keys ...[]byte) *api.SessionRequest {
+	q := &api.TxnRequest{}
+	for _, key := range keys {
+		q.Items = append(q.Items, &api.TxnItem{Key: key})
+		if value != "" {
+			q.Items[len(q.Items)-1].Write = &api.TxnItem_Value{Value: []byte(value)}
+		}
+	}
+	return &api.SessionRequest{Op: &api.SessionRequest_Txn{Txn: q}}
+}
+
+func putRequest(key []byte) *api.SessionRequest {
+	return &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: key, Value: []byte("put"), Level: levelLinearizable}}}
+}
+
+// TestDeadCoordinator kills or freezes a coordinator at each moment of its transaction. It is also the first
+// owner of a key and of the slot, so all three fail over.
+func TestDeadCoordinator(t *testing.T) {
+	for _, touched := range []bool{true, false} {
+		outcomes := map[string]int{}
+		for delay := time.Duration(0); delay < 20*time.Millisecond; delay += time.Millisecond {
+			s := newTxnScript(t, 3)
+			coordinator, other := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
+			s.call(coordinator, txnRequest("old", s.keys...))
+			s.start(coordinator, txnRequest("new", s.keys...), func(*api.SessionResponse) {})
+			s.run(s.now + delay)
+			stopped := s.now
+			if delay/time.Millisecond%2 == 0 {
+				coordinator.kill(0)
+			} else {
+				s.pauseNode(coordinator, time.Hour)
+			}
+			isHeld := func(key []byte) bool {
+				return slices.ContainsFunc(s.owners(key), func(n *node) bool { return n != coordinator && registerOn(n.store, key).Value.Intent != nil })
+			}
+			s.run(s.now + 5*time.Millisecond)
+			held := slices.ContainsFunc(s.keys, isHeld)
+			if touched {
+				s.call(other, putRequest(s.keys[0]))
+				s.call(other, putRequest(s.keys[1]))
+				require.Less(t, s.now-stopped, 3*time.Second, "stopped after %v", delay)
+			}
+			for end := stopped + time.Minute; slices.ContainsFunc(s.keys, isHeld); s.run(s.now + time.Second) {
+				require.Less(t, s.now, end, "an intent remains, stopped after %v", delay)
+			}
+			var values []string
+			for _, r := range s.call(other, txnRequest("", s.keys...)).GetTxn().GetResults() {
+				values = append(values, string(r.Current.Siblings[0].Value))
+			}
+			want := []string{values[2], values[2], values[2]}
+			if touched {
+				want[0], want[1] = "put", "put"
+			}
+			require.Equal(t, want, values, "stopped after %v", delay)
+			if held {
+				outcomes[values[2]]++
+			}
+			s.killAll()
+		}
+		require.Len(t, outcomes, 2, "the test must leave both a committed and an open transaction behind")
+	}
+}
+
+// TestContendedKeys runs transactions in a cycle of keys, so that they would deadlock, beside
+// snapshots and puts. Every client must get its share, without errors.
+func TestContendedKeys(t *testing.T) {
+	s := newTxnScript(t, 5)
+	var requests []*api.SessionRequest
+	for i := range 15 {
+		requests = append(requests, txnRequest("v", s.keys[i%5], s.keys[(i+1+i/5)%5]))
+	}
+	requests = append(requests, txnRequest("v", s.keys...), txnRequest("", s.keys...), putRequest(s.keys[0]))
+	counts, end := make([]int, len(requests)), s.now+5*time.Second
+	for i, q := range requests {
+		var loop func()
+		loop = func() {
+			s.start(s.nodes[i%len(s.nodes)], q, func(r *api.SessionResponse) {
+				require.Nil(t, r.GetFailure(), "client %d", i)
+				if counts[i]++; s.now < end {
+					loop()
+				}
+			})
+		}
+		loop()
+	}
+	s.run(end + 5*time.Second)
+	require.Greater(t, slices.Min(counts[:16]), slices.Max(counts[:16])/2, "%v", counts)
+	require.Greater(t, slices.Min(counts), slices.Max(counts[:16])/10, "a snapshot takes up to five turns: %v", counts)
+}
+
+// A held key needs the slot of its transaction, but a quorum read does not.
+func TestUnavailableSlot(t *testing.T) {
+	s := newTxnScript(t, 40)
+	coordinator := s.nodes[0]
+	s.call(coordinator, txnRequest("old", s.keys...))
+	q := txnRequest("", s.keys...)
+	q.GetTxn().KeepKeys, q.GetTxn().Turn = true, 1
+	require.NotZero(t, s.call(coordinator, q).GetTxn().GetTurn())
+	var intent *register.Intent
+	for _, n := range s.owners(s.keys[0]) {
+		intent = cmp.Or(intent, registerOn(n.store, s.keys[0]).Value.Intent)
+	}
+	down := s.owners(core.SlotKey(intent.Attempt))[:2]
+	key := s.keys[slices.IndexFunc(s.keys, func(key []byte) bool {
+		return !slices.Contains(s.owners(key), down[0]) || !slices.Contains(s.owners(key), down[1])
+	})]
+	via := s.owners(key)[slices.IndexFunc(s.owners(key), func(n *node) bool { return !slices.Contains(down, n) })]
+	for _, n := range down {
+		n.kill(0)
+	}
+	get := &api.GetRequest{Key: key, Level: &api.Level{Strict: true}}
+	require.Equal(t, "old", string(s.call(via, &api.SessionRequest{Op: &api.SessionRequest_Get{Get: get}}).GetGet().Siblings[0].Value))
+	var failure *api.Failure
+	s.start(via, putRequest(key), func(r *api.SessionResponse) { failure = r.GetFailure() })
+	s.until("the put fails", func() bool { return failure != nil })
+	require.Equal(t, api.Failure_FAILED, failure.Outcome)
+	require.Contains(t, failure.Message, "a transaction holds the key")
+	down[0].start()
+	s.run(s.now + 10*time.Second)
+	s.call(via, putRequest(key))
+}
