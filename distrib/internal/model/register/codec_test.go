@@ -46,12 +46,14 @@ func TestCodecRoundTrip(t *testing.T) {
 		s := drawState(t)
 		next, have := drawBallot(t), drawBallot(t)
 		request := Request{
-			Kind:    RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")),
-			Ballot:  s.Promised,
-			Next:    next,
-			Have:    have,
-			Decided: have,
-			Digest:  rapid.Bool().Draw(t, "digest"),
+			Kind:     RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")),
+			Ballot:   s.Promised,
+			Next:     next,
+			Have:     have,
+			Decided:  have,
+			Digest:   rapid.Bool().Draw(t, "digest"),
+			Intends:  rapid.Bool().Draw(t, "intends"),
+			Resolves: rapid.Bool().Draw(t, "resolves"),
 		}
 		if request.Kind == Accept {
 			request.Value = s.Value
@@ -74,9 +76,19 @@ func TestCodecRoundTrip(t *testing.T) {
 		o.Context, o.Since, o.Retried = vclock.Context(s.Value.Record), next.Time, rapid.Bool().Draw(t, "retried")
 		o.AllowUncommitted, o.NoEventualWrites = rapid.Bool().Draw(t, "uncommitted"), rapid.Bool().Draw(t, "no eventual writes")
 		o.AllowLargeRecord = rapid.Bool().Draw(t, "large record")
-		o.If = Condition(rapid.IntRange(0, int(IfWritten)).Draw(t, "condition"))
+		o.If = Condition(rapid.IntRange(0, int(IfVersion)).Draw(t, "condition"))
 		o.Value.Expires = rapid.Int64().Draw(t, "expires")
-		o.Kind = Kind(rapid.IntRange(0, int(Barrier)).Draw(t, "operation"))
+		o.Kind = Kind(rapid.IntRange(0, int(Release)).Draw(t, "operation"))
+		o.OmitValues = rapid.Bool().Draw(t, "omit values")
+		if o.Kind == Get {
+			o.IgnoreIntent, o.Retried = o.Retried, false
+		}
+		if o.If == IfVersion || o.Kind == Resolve {
+			o.Version = rapid.Uint64().Draw(t, "version")
+		}
+		if o.Kind >= Intend {
+			o.Txn = &TxnStep{Intent: drawIntent(t), ID: distrib.OpID{4, 15: 5}}
+		}
 		if o.Value.Deleted = rapid.Bool().Draw(t, "deleted"); o.Value.Deleted {
 			o.Value.Data = nil
 		}
@@ -126,12 +138,25 @@ func TestCodecRoundTrip(t *testing.T) {
 	})
 }
 
+// A node sends a Get with IgnoreIntent at any cluster version, so release 0.3.0 must decode it. The
+// frozen samples show that the release knows the flag of Retried, which has no effect on a Get.
+func TestIgnoreIntentNeedsNoNewEncoding(t *testing.T) {
+	plain := AppendOperation(nil, &Operation{Kind: Get})
+	retried := AppendOperation(nil, &Operation{Kind: Put, Retried: true})
+	const flagsAt = 3
+	plain[flagsAt] = retried[flagsAt]
+	require.Equal(t, plain, AppendOperation(nil, &Operation{Kind: Get, IgnoreIntent: true}))
+}
+
 // FuzzDecode checks that no input makes a decoder panic, and that accepted input re-encodes stably.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte{wireVersion, 0, 0})
 	f.Add(AppendRequest(nil, &Request{Kind: Accept, Ballot: Ballot{1, 2, 3, 4}}))
 	f.Add(AppendResult(nil, &Result{Outcome: OK}))
 	f.Add(AppendOperation(nil, &Operation{Kind: Put, ExpectType: distrib.TypeSet}))
+	f.Add(AppendOperation(nil, &Operation{Kind: Put, If: IfVersion, Version: 300, OmitValues: true}))
+	f.Add(AppendOperation(nil, &Operation{Kind: Resolve, Version: 300, Txn: &TxnStep{Intent: frozenIntent, ID: frozenOp}}))
+	f.Add(AppendRequest(nil, &Request{Kind: Accept, Ballot: Ballot{1, 2, 3, 4}, Intends: true, Value: Value{Intent: &frozenIntent}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for name, decode := range reencode {
 			first, err := decode(b)

@@ -2,6 +2,7 @@ package register
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
@@ -15,6 +16,15 @@ func drawBallot(t *rapid.T) Ballot {
 	return Ballot{
 		Epoch: rapid.Uint64Range(1, 9).Draw(t, "epoch"), Time: distrib.Timestamp(rapid.Uint64().Draw(t, "time")),
 		Node: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "incarnation"),
+	}
+}
+
+func drawIntent(t *rapid.T) Intent {
+	number := func(name string) uint64 { return rapid.Uint64().Draw(t, name) }
+	return Intent{
+		Attempt: distrib.OpID{1, 15: rapid.Byte().Draw(t, "attempt")}, SlotVersion: number("slot version"), Priority: number("priority"),
+		Grace: time.Duration(rapid.Int32Min(0).Draw(t, "grace")) * time.Millisecond,
+		Time:  distrib.Timestamp(number("intent time")), KeyVersion: number("key version"),
 	}
 }
 
@@ -39,6 +49,9 @@ func drawState(t *rapid.T) (s State) {
 		}
 		s.Value, _, _ = Apply(s.Value, distrib.Timestamp(i)<<32, []Operation{o})
 	}
+	if rapid.Bool().Draw(t, "held") {
+		s.Value.Intent = new(drawIntent(t))
+	}
 	return s
 }
 
@@ -52,6 +65,7 @@ func TestStateRoundTrip(t *testing.T) {
 		require.Equal(t, s.Promised, got.Promised)
 		require.Equal(t, s.Accepted, got.Accepted)
 		require.Equal(t, s.Value.History, got.Value.History)
+		require.Equal(t, s.Value.Intent, got.Value.Intent)
 		require.Equal(t, vclock.Dots(s.Value.Record), vclock.Dots(got.Value.Record))
 		for cut := range b {
 			_, err = DecodeState(b[:cut])
@@ -77,6 +91,7 @@ func TestDecodeStateErrors(t *testing.T) {
 		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},
 		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}),
 			"16385 history entries, the limit is 16384"},
+		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{Intent: &Intent{Grace: 1000 * time.Hour}}}), "grace period is too long"},
 	} {
 		_, err := DecodeState(c.b)
 		require.ErrorContains(t, err, c.want)
@@ -89,6 +104,8 @@ func TestDecodeStateErrors(t *testing.T) {
 func FuzzState(f *testing.F) {
 	v, _, _ := Apply(Value{ActorEpoch: actorEpoch, Record: eventual("a")}, 7, []Operation{put(1, "b"), op(9, OpStatus), put(2, "c")})
 	f.Add(AppendState(nil, &State{}))
+	f.Add(AppendState(nil, &State{Promised: Ballot{2, 3, 4, 5}, Accepted: Ballot{1, 2, 3, 4}, Value: v}))
+	v.Intent = &frozenIntent
 	f.Add(AppendState(nil, &State{Promised: Ballot{2, 3, 4, 5}, Accepted: Ballot{1, 2, 3, 4}, Value: v}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := DecodeState(b)

@@ -2,6 +2,7 @@ package register
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,6 +29,7 @@ var (
 	frozenRecord = core.Record{
 		{Dot: vclock.Dot{Actor: frozenActor, Counter: 4}, Op: frozenOp, Past: frozenPast, Value: distrib.Value{Data: []byte("value"), Time: 5}},
 	}
+	frozenIntent = Intent{Attempt: distrib.OpID{3, 15: 4}, SlotVersion: 210, Priority: 211, Grace: 212 * time.Millisecond, Time: 213, KeyVersion: 214}
 )
 
 func addAcceptorSamples(s testenv.Samples) {
@@ -36,12 +38,16 @@ func addAcceptorSamples(s testenv.Samples) {
 		Version: 201, ActorEpoch: 202, ReapedCounter: 203, LastCounter: 204, EvictedUpTo: 205, Record: frozenRecord,
 		History: []HistoryEntry{{Op: frozenOp, Time: 206, Version: 207, Checksum: 208}},
 	}
+	held := value
+	held.Intent = &frozenIntent
 	for name, r := range map[string]Request{
-		"prepare": {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
-		"accept":  {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
-		"query":   {Kind: Query, Digest: true},
-		"no data": {Kind: Query, OmitData: true},
-		"ping":    {Kind: Ping},
+		"intends":  {Kind: Accept, Ballot: at(3), Next: at(4), Value: held, Intends: true},
+		"resolves": {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Resolves: true},
+		"prepare":  {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
+		"accept":   {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
+		"query":    {Kind: Query, Digest: true},
+		"no data":  {Kind: Query, OmitData: true},
+		"ping":     {Kind: Ping},
 	} {
 		testenv.AddSample(s, "request/"+name, r, AppendRequest(nil, &r), DecodeRequest)
 	}
@@ -58,6 +64,7 @@ func addAcceptorSamples(s testenv.Samples) {
 		"promised": {Promised: at(2)},
 		"accepted": {Promised: at(2), Accepted: at(1), Value: value},
 		"copied":   {Promised: at(2), Accepted: at(1), Value: value, Copied: true},
+		"held":     {Promised: at(2), Accepted: at(1), Value: held},
 	} {
 		testenv.AddSample(s, "state/"+name, state, AppendState(nil, &state), DecodeState)
 	}
@@ -69,18 +76,25 @@ func addAcceptorSamples(s testenv.Samples) {
 
 func addOperationSamples(s testenv.Samples) {
 	value := distrib.Value{Data: []byte("new"), Time: 5, Expires: 6}
+	step := &TxnStep{Intent: frozenIntent, ID: distrib.OpID{5, 15: 6}}
 	// Each flag has its own sample, so that two flags cannot swap their bits.
 	for name, o := range map[string]Operation{
-		"get":          {Kind: Get, If: Always, Value: value, AllowLargeRecord: true},
-		"status":       {Kind: OpStatus, Value: value, Relayed: true},
-		"continuation": {Kind: Get, Value: value, Continuation: true},
-		"barrier":      {Kind: Barrier, Value: value},
-		"if absent":    {Kind: Put, If: IfAbsent, Value: value, Retried: true},
-		"if value":     {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
-		"collection":   {Kind: Put, If: IfValue, Value: distrib.Value{Data: []byte("new"), Type: distrib.TypeList}, ExpectType: distrib.TypeSet},
-		"if context":   {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
-		"if exists":    {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
-		"if written":   {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},
+		"get":           {Kind: Get, If: Always, Value: value, AllowLargeRecord: true},
+		"status":        {Kind: OpStatus, Value: value, Relayed: true},
+		"continuation":  {Kind: Get, Value: value, Continuation: true},
+		"barrier":       {Kind: Barrier, Value: value},
+		"if absent":     {Kind: Put, If: IfAbsent, Value: value, Retried: true},
+		"if value":      {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
+		"collection":    {Kind: Put, If: IfValue, Value: distrib.Value{Data: []byte("new"), Type: distrib.TypeList}, ExpectType: distrib.TypeSet},
+		"if context":    {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
+		"if exists":     {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
+		"if written":    {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},
+		"if version":    {Kind: Put, If: IfVersion, Version: 204, Value: value},
+		"ignore intent": {Kind: Get, Value: value, IgnoreIntent: true},
+		"omit values":   {Kind: Get, Value: value, OmitValues: true},
+		"intend":        {Kind: Intend, Value: value, Txn: step},
+		"resolve":       {Kind: Resolve, Version: 204, Value: value, Txn: step},
+		"release":       {Kind: Release, Value: value, Txn: step},
 	} {
 		o.ID, o.Expect, o.Context, o.Checksum, o.Since, o.Attempt = frozenOp, []byte("old"), frozenPast, 201, 202, 203
 		testenv.AddSample(s, "operation/"+name, o, AppendOperation(nil, &o), DecodeOperation)
