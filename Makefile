@@ -138,10 +138,13 @@ api-check: ## check the supported Go API and the .proto files for breaking chang
 test-tools: ## install the programs that the full tests and the benchmarks need, such as RocksDB
 	@.ci/tools test
 
+MUTATED = $(SIM) ./engine ./distrib/internal/model/register ./distrib/internal/model/txn \
+	./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair
+
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
-	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/testing/mutants
-	$(TEST) -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
+	$(GO) vet -tags mutants $(MUTATED) ./internal/testing/mutants
+	$(TEST) -tags mutants $(MUTATED) -run Mutants -v
 
 .PHONY: refind
 refind: ## restore old bugs one at a time and search for each with the random tests; BUGS="overlap 6a3db92b" selects some

@@ -44,18 +44,18 @@ func Status(r Registers, q *Request) (Result, error) {
 		}
 	}
 	replies := r(steps...)
-	result, cancelled := Result{Versions: make([]uint64, len(q.Keys))}, false
+	result, cancelled := Result{Versions: make([]uint64, len(q.Keys))}, 0
 	for i, reply := range replies {
 		switch {
 		case reply.Err != nil:
 		case reply.Verdict == register.AlreadyApplied:
 			result.AlreadyApplied, result.Versions[written[i]] = true, reply.Version
 		case reply.Verdict == register.Aborted:
-			cancelled = true
+			cancelled++
 		}
 	}
 	switch err := firstError(replies); {
-	case cancelled && !result.AlreadyApplied: // every attempt needs that key
+	case cancelled == len(replies): // only the keys that an attempt has written know that it has committed
 		return Result{}, ErrCancelled
 	case err != nil:
 		return Result{}, &UnknownError{err}
