@@ -30,7 +30,7 @@ func (v *VersionIndex) Load(s core.Store) error {
 	case err != nil:
 		return err
 	case before != nil:
-		v.coverage.Store(&coverage{unindexed, before.generation + 1})
+		v.coverage.Store(&coverage{unindexed.With(before.unindexed...), before.generation + 1}) // a Recheck is only in memory
 	case hasIndex:
 		v.coverage.Store(&coverage{unindexed: unindexed})
 	}

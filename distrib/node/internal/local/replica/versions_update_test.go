@@ -140,6 +140,17 @@ func TestRecheckFindsOfflineEdits(t *testing.T) {
 	requireIndexMatches(t, indexed(t, r))
 }
 
+// A quarantine loads the index again, which must not end a recheck.
+func TestRecheckSurvivesLoad(t *testing.T) {
+	_, r, keys := oldStore(t)
+	indexed(t, r)
+	require.NoError(t, New(r.opts).overwrite(keys[0]))
+	r.Recheck(0, math.MaxUint64)
+	require.NoError(t, r.Versions.Load(r.opts.Store))
+	require.NotEmpty(t, r.Versions.Unindexed())
+	requireIndexMatches(t, indexed(t, r))
+}
+
 // The steps of a periodic pass are usually smaller than a digest.
 func TestRecheckReadsEachValueOnce(t *testing.T) {
 	_, r, keys := oldStore(t)

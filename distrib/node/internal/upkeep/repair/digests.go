@@ -85,10 +85,10 @@ func (s *Repairer) recheckIfDue(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return err // the next start repeats the step
 		}
-		if err != nil { // the pass continues, and digestLoop retries the unchecked versions
-			if err := s.opts.Data.Versions.SaveUnindexed(); err != nil {
-				return fmt.Errorf("save the unchecked versions: %w", err)
-			}
+		// An error or a damaged range leaves versions unchecked. The pass continues, and digestLoop
+		// retries them.
+		if err := s.opts.Data.Versions.SaveUnindexed(); err != nil {
+			return fmt.Errorf("save the unchecked versions: %w", err)
 		}
 		p.Next = last + 1 // wraps around
 	}
