@@ -53,8 +53,6 @@ type Config struct {
 	RESP string
 	// RESPAllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	RESPAllowFlush bool
-	// RESPNonAtomicMulti allows MULTI on several keys. Its commands then run one by one.
-	RESPNonAtomicMulti bool
 	// RESPOrderedPipelines keeps the order between the keys of a pipeline. A connection then
 	// executes one command at a time.
 	RESPOrderedPipelines bool

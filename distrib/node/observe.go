@@ -98,10 +98,11 @@ func (n *Node) registerMetrics() {
 		Versions: func() (int64, float64) {
 			return n.server.Data.ValuesLoaded(), n.server.Data.Versions.Unindexed().Share()
 		},
-		ReplicaReads: n.server.Handler.ReplicaReads,
-		ReadReplicas: n.server.Service.ReadReplicas,
-		Transactions: func() observe.Transactions { return observe.Transactions(n.server.Txn.Stats()) },
-		Watches:      func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
+		ReplicaReads:   n.server.Handler.ReplicaReads,
+		ReadReplicas:   n.server.Service.ReadReplicas,
+		Transactions:   func() observe.Transactions { return observe.Transactions(n.server.Txn.Stats()) },
+		RedisFallbacks: n.redis.fallbacks.Load,
+		Watches:        func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
 	}
 	if n.cfg.security != nil {
 		s.CertificateExpiry = func() time.Time {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
@@ -15,10 +16,11 @@ import (
 // redisServer is a node's server for the Redis protocol. It has no listener if Config.RESP is
 // empty.
 type redisServer struct {
-	listener net.Listener
-	addr     string
-	server   *resp.Server // nil until the node can serve clients
-	flushes  resp.FlushTable
+	listener  net.Listener
+	addr      string
+	server    *resp.Server // nil until the node can serve clients
+	flushes   resp.FlushTable
+	fallbacks atomic.Int64 // see resp.Options.OnFallback
 }
 
 // listenRESP opens the port early, so that a node with a wrong address fails before it joins.
@@ -58,8 +60,9 @@ func (n *Node) respOptions() resp.Options {
 	c := &n.cfg
 	return resp.Options{
 		Service: n.server.Service, AdmitCommand: n.server.Service.AdmitCommand, Memory: n.memory, Security: c.security, Logger: c.Logger,
-		ScriptWorker: c.ScriptWorker, ScriptMemory: c.memoryPlan.script, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		ScriptWorker: c.ScriptWorker, ScriptMemory: c.memoryPlan.script, AllowFlush: c.RESPAllowFlush,
 		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: n.createRedisNamespace,
+		Transactor: n.server.Service, OnFallback: func() { n.redis.fallbacks.Add(1) },
 		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,
 		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
 		Now: func() (time.Time, error) {

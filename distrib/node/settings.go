@@ -71,8 +71,6 @@ var settings = []setting{
 		func(c *Config) *string { return &c.RESP }, optional(checkListenAddr)),
 	boolSetting("resp-allow-flush", false, "allow FLUSHALL, and FLUSHDB in database 0, which delete the keys of all applications",
 		func(c *Config) *bool { return &c.RESPAllowFlush }),
-	boolSetting("resp-non-atomic-multi", false, "allow MULTI on several keys; its commands then run one by one, and not atomically",
-		func(c *Config) *bool { return &c.RESPNonAtomicMulti }),
 	boolSetting("resp-ordered-pipelines", false, "execute the commands of a Redis connection one at a time, which keeps the order between keys",
 		func(c *Config) *bool { return &c.RESPOrderedPipelines }),
 	addressSetting("gossip", "", "IP address and port for gossip, UDP and TCP (default: a free port on the listen host)",

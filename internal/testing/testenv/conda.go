@@ -41,3 +41,10 @@ func NodeJS(t testing.TB) string {
 	t.Helper()
 	return condaTool(t, "nodejs-26", "node")
 }
+
+// RedisPython returns the path of a Python that has redis-py, Django, django-redis and limits. It
+// calls Missing if that is not installed.
+func RedisPython(t testing.TB) string {
+	t.Helper()
+	return condaTool(t, "limits-5.8", "python")
+}

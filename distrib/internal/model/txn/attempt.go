@@ -75,6 +75,7 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	steps := releases
 	for i, w := range writes {
 		steps[w.Key] = record[i]
+		result.Time = max(result.Time, record[i].Op.Value.Time)
 	}
 	replies = r(steps...)
 	for _, w := range writes {

@@ -71,6 +71,8 @@ type Write struct {
 type Result struct {
 	// Versions has the version of each key after the transaction, or 0 where it is not known.
 	Versions []uint64
+	// Time is the latest timestamp in the commit record, or 0 if this call has written nothing.
+	Time distrib.Timestamp
 	// AlreadyApplied means that another request with the same ID has applied the writes. Any call
 	// of Decide is then void.
 	AlreadyApplied bool

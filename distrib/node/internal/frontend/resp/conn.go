@@ -159,7 +159,7 @@ func (c *conn) submit(r *request) {
 	if c.transaction == nil || c.transaction.failed {
 		r.memory = c.takeMemory()
 	}
-	c.pipeline.append(r)
+	c.pipeline.append(r, c.isBacklogged)
 	if r.op.apply == nil {
 		c.pipeline.finish(r)
 	} else {

@@ -173,11 +173,11 @@ func (c *conn) skip(args [][]byte, cause error) command.Reply {
 	case "multi":
 		c.transaction = &transaction{failed: true}
 	case "exec", "discard":
-		c.transaction, c.watched = nil, nil
+		c.transaction, c.watched = nil, watchSet{}
 	case "auth", "hello", "reset", "cambium.consistency", "quit":
 		c.quit = true
 	case "watch":
-		c.watched = &watchedKey{failed: true}
+		c.watched = watchSet{failed: true}
 	}
 	return reply
 }

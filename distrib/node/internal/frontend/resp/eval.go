@@ -25,11 +25,8 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 		return op, errors.New("the number of keys can't be negative")
 	case count > int64(len(rest)):
 		return op, errors.New("the number of keys can't be greater than the number of args")
-	case !allEqual(rest[:count]):
-		// phpredis turns the code ERR into the result false, which libraries ignore.
-		return op, command.Error("CROSSSLOT a script on several keys is not supported, because scripts are atomic only on one key")
 	}
-	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:]}
+	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Database: c.selection.Database}
 	if !strings.HasPrefix(name, "evalsha") {
 		_, err = c.server.scripts.add(r.Source)
 	} else if source, ok := c.server.findScript(args[1]); ok {
@@ -41,22 +38,63 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	if r.ReadOnly = strings.HasSuffix(name, "_ro") || c.checkWrite() != nil; !r.ReadOnly {
 		op.access = command.Modify
 	}
-	op.apply = func(k *state, reserve reserveFunc) (command.Reply, error) {
-		if err := reserve(0); err != nil {
-			return command.Null, err
-		}
-		r := r // the operation must not keep the value while it waits for memory
-		r.Entry = k.Entry
-		result, err := c.runScript(&r, reserve)
+	call := &scriptCall{conn: c, request: r, keys: keyList(nil).with(r.Keys...), use: c.server.keyUses.find(r.Source)}
+	op.apply, op.mayAddKeys = call.apply, !call.use.isDeclared()
+	return op, err
+}
+
+// scriptCall is a script with its arguments.
+type scriptCall struct {
+	conn      *conn
+	request   script.Request // without entries, which must not stay in memory during a wait
+	keys      keyList        // the declared keys, and those that earlier runs have asked for
+	additions int
+	use       keyUse
+}
+
+// apply implements operation.apply. See undeclared.go.
+func (s *scriptCall) apply(ks *keyspace, reserve reserveFunc) (command.Reply, error) {
+	if err := reserve(0); err != nil {
+		return command.Null, err
+	}
+	for {
+		result, err := s.run(ks, reserve)
 		if err != nil {
 			return command.Null, err
 		}
-		if result.Entry.Written {
-			k.Entry = result.Entry
+		s.use.record(len(result.Missing) > 0)
+		switch {
+		case len(result.Missing) == 0:
+			for key, e := range result.Written {
+				e.Written = true
+				*ks.Entry([]byte(key)) = *e
+			}
+			return result.Reply, nil
+		case !s.conn.server.canTransact(): // phpredis would hang if this failed a whole transaction
+			return errUpgradeRequired.Reply(), nil
+		case s.additions == maxAdditions:
+			return command.Null, errTooManyAdditions
 		}
-		return result.Reply, nil
+		s.additions++
+		s.keys = s.keys.with(result.Missing...)
 	}
-	return op, err
+}
+
+// run passes only s.keys to the worker, because a transaction may have many more.
+func (s *scriptCall) run(ks *keyspace, reserve reserveFunc) (*script.Result, error) {
+	r := s.request
+	r.Entries, r.Now = make(script.Entries, len(s.keys)), ks.now
+	var missing keyList
+	for _, key := range s.keys {
+		if ks.keys.index(key) < 0 {
+			missing = append(missing, key)
+		}
+		r.Entries[string(key)] = ks.Entry(key)
+	}
+	if missing != nil {
+		return nil, &missingKeysError{missing}
+	}
+	return s.conn.runScript(&r, reserve)
 }
 
 // checkRead returns an error unless the client may read in its namespace.

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
@@ -29,42 +31,39 @@ type operation struct {
 	keys   [][]byte
 	access command.Access
 	level  *api.Level
-	// apply executes the operation if all of its keys are the key of the state. It reserves the
-	// memory that it allocates. After an error, the caller must discard the state.
-	apply func(*state, reserveFunc) (command.Reply, error)
+	// apply executes the operation on a keyspace that has all of its keys. It reserves the memory
+	// that it allocates. After an error, the caller must discard the states.
+	apply func(*keyspace, reserveFunc) (command.Reply, error)
 	call  *command.Call // nil for a script or a transaction
-	steps []operation   // of a transaction
 
-	admitted bool // it is or belongs to a command that conn.admit has accepted
+	mayAddKeys bool // it has a script that is not known to use only declared keys
+	admitted   bool // it is a command that conn.admit has accepted
 }
 
-// run is like op.apply, but it also reserves the old value and the reply. After an error, k is
-// unchanged.
-func (op *operation) run(k *state, reserve, reserveReply reserveFunc) (command.Reply, error) {
-	next := *k
-	reply, err := op.apply(&next, func(bytes int) error { return reserve(len(k.Value) + bytes) })
+// run is like op.apply, but it also reserves the values and the reply, and checks their sizes.
+func (op *operation) run(ks *keyspace, reserve, reserveReply reserveFunc) (command.Reply, error) {
+	valueBytes := ks.workingBytes()
+	reply, err := op.apply(ks, func(bytes int) error { return reserve(valueBytes + bytes) })
 	switch {
 	case err != nil:
 		return command.Null, err
 	case reply.Size() > command.MaxReplyBytes:
 		return command.Null, command.ErrReplyTooLarge
+	case ks.writtenBytes() > distrib.MaxTxnBytes:
+		return command.Null, errTooManyBytes
 	}
 	if err := reserveReply(reply.Size()); err != nil { // for its encoding
 		return command.Null, err
-	}
-	if next.Written {
-		*k = next
-		k.version = unstoredVersion
 	}
 	return reply, nil
 }
 
 func callOperation(call command.Call, level *api.Level) operation {
-	apply := func(k *state, reserve reserveFunc) (command.Reply, error) {
-		if err := reserve(call.Allocates(&k.Entry)); err != nil {
+	apply := func(ks *keyspace, reserve reserveFunc) (command.Reply, error) {
+		if err := reserve(call.Allocates(ks)); err != nil {
 			return command.Null, err
 		}
-		return call.Apply(&k.Entry), nil
+		return call.Apply(ks), nil
 	}
 	return operation{keys: call.Keys(), access: call.Access(), level: level, apply: apply, call: &call}
 }
@@ -77,6 +76,7 @@ func (c *conn) parseOperation(args [][]byte) (operation, error) {
 	if err != nil {
 		return operation{}, err
 	}
+	call.Database = c.selection.Database
 	op := callOperation(call, c.level)
 	if op.access != command.Read {
 		err = c.checkWrite()
@@ -102,23 +102,26 @@ func (c *conn) locate(key []byte) location { return location{c.namespace(), stri
 // Either they have their replies, or all have failed with err.
 func (c *conn) execute(requests []*request) (executed []*request, err error) {
 	r := requests[0]
-	if allEqual(r.op.keys) {
-		return c.executeOnKey(requests)
-	}
-	if r.op.access != command.Read && !r.op.admitted {
-		release, err := c.admit()
-		if err != nil {
-			return requests[:1], err
+	keys := keyList(nil).with(r.op.keys...)
+	for additions := 0; ; additions++ {
+		if len(keys) <= 1 {
+			executed, err = c.executeOnKey(requests, keys)
+		} else {
+			executed = requests[:1]
+			r.reply, err = c.executeOnKeys(r, keys)
 		}
-		defer release()
-		r.op.admitted = true
+		missing, isMissing := errors.AsType[*missingKeysError](err)
+		if !isMissing {
+			return executed, err
+		}
+		if additions == maxAdditions {
+			return executed, errTooManyAdditions
+		}
+		if err := c.pipeline.isolate(r, missing.keys); err != nil {
+			return executed, err
+		}
+		keys = keys.with(missing.keys...)
 	}
-	if r.op.call == nil {
-		r.reply = c.executeSteps(r)
-	} else {
-		r.reply, err = c.executeParts(r)
-	}
-	return requests[:1], err
 }
 
 // admit lets the node accept or reject a write of several keys as a whole, so that it is not shed
@@ -132,8 +135,10 @@ func (c *conn) admit() (release func(), err error) {
 
 // executeOnKey implements execute for requests on at most one key. They share one read and one
 // write.
-func (c *conn) executeOnKey(requests []*request) (executed []*request, err error) {
+func (c *conn) executeOnKey(requests []*request, keys keyList) (executed []*request, err error) {
+	defer requests[0].addTime(time.Now())
 	shared, claims := requests[0].op, make([]claim, len(requests))
+	shared.keys = keys
 	for i, r := range requests {
 		claims[i].memory = r.memory
 		if r.op.access != shared.access {
@@ -144,7 +149,7 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 	err = claims[0].retry(func() error {
 		count = len(requests) // a failed read ends all of them
 		return c.apply(shared, change{memory: &claims[0], mayWait: true, apply: func(k *state, w workspace) (err error) {
-			count, err = runRequests(requests, claims, k, w)
+			count, err = runRequests(requests, claims, keys, k, w)
 			return err
 		}})
 	})
@@ -157,21 +162,27 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 	return requests[:count], err
 }
 
-// runRequests applies the first request to k, and further ones until one is short of memory or
-// their share of the time has passed. It returns their number, or 1 and the error of the first. The
-// error of a later request becomes its reply. A request's claim needs to cover only its reply.
-func runRequests(requests []*request, claims []claim, k *state, w workspace) (count int, err error) {
+// runRequests applies the first request to k, and further ones until one lacks memory or a key,
+// or their share of the time has passed. It returns their number, or 1 and the error of the first.
+// The error of a later request becomes its reply. A request's claim needs to cover only its reply.
+func runRequests(requests []*request, claims []claim, keys keyList, k *state, w workspace) (count int, err error) {
 	began := time.Now()
 	limit := min(minApplyTime+transferTime(&k.Entry), maxApplyTime) / time.Duration(w.changes)
+	ks := &keyspace{keys: keys, states: make([]state, 1), now: k.Now}
 	for i, r := range requests {
-		r.reply, err = r.op.run(k, w.reserve, claims[i].reserve)
+		ks.states[0] = *k
+		r.reply, err = r.op.run(ks, w.reserve, claims[i].reserve)
+		_, lacksKey := errors.AsType[*missingKeysError](err)
 		switch {
 		case err != nil && i == 0:
 			return 1, err
-		case isShortage(err):
+		case isShortage(err) || lacksKey:
 			return i, nil
 		case err != nil:
 			r.reply = command.ErrorReply(err)
+		case ks.states[0].Written:
+			*k = ks.states[0]
+			k.version = unstoredVersion
 		}
 		if time.Since(began) > limit {
 			return i + 1, nil
@@ -213,8 +224,16 @@ func (c *conn) applyAt(at location, op *operation, ch change) error {
 	})
 }
 
-// executeParts runs a command on several keys, as one operation for each key.
+// executeParts runs a separable command as one operation for each key.
 func (c *conn) executeParts(r *request) (command.Reply, error) {
+	if r.op.access != command.Read {
+		release, err := c.admit()
+		if err != nil {
+			return command.Null, err
+		}
+		defer release()
+		r.op.admitted = true
+	}
 	positions := map[location][]int{}
 	for i, key := range r.op.keys {
 		positions[c.locate(key)] = append(positions[c.locate(key)], i)

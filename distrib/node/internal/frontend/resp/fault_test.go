@@ -232,11 +232,11 @@ func TestClientThatDoesNotRead(t *testing.T) {
 
 func TestTransactionHasTimeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := operation{apply: func(*state, reserveFunc) (command.Reply, error) {
+		slow := operation{apply: func(*keyspace, reserveFunc) (command.Reply, error) {
 			time.Sleep(time.Second)
 			return command.OK, nil
 		}}
-		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&state{}, func(int) error { return nil })
+		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&keyspace{}, func(int) error { return nil })
 		require.ErrorContains(t, err, "time limit")
 	})
 }

@@ -27,7 +27,7 @@ func (c *conn) info(args [][]byte) (command.Reply, error) {
 			redisVersion, strings.ReplaceAll(cli.Version(), " ", "_"), time.Since(c.server.started)/time.Second)},
 		{"Clients", fmt.Sprintf("connected_clients:%d", c.server.connected.Load())},
 		// Without maxmemory_policy, Symfony's RedisTagAwareAdapter refuses to store values. It
-		// could not invalidate them, and would serve stale ones.
+		// may fail to invalidate them, and would then serve stale ones.
 		{"Memory", "maxmemory:0"},
 		{"Persistence", "loading:0"},
 		{"Replication", "role:master connected_slaves:0"},

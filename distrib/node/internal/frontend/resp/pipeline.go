@@ -44,10 +44,14 @@ type request struct {
 	protocol int
 	reply    command.Reply
 	finished bool
+	spent    time.Duration // the part of commandTimeout that earlier runs have used
 
+	isExclusive   bool // no later request may start before it has finished
 	opensPipeline bool // all earlier requests had finished when it arrived
 	hasSuccessor  bool // the client has sent more without waiting for its reply
 }
+
+func (r *request) addTime(since time.Time) { r.spent += time.Since(since) }
 
 // weight returns the part of the window that r occupies.
 func (r *request) weight() int { return min(max(len(r.op.keys), 1), maxParallelKeys) }
@@ -59,10 +63,11 @@ type pipeline struct {
 	watchdog *admission.Watchdog
 	done     chan struct{} // closed when the writer has ended
 
-	mu       sync.Mutex // guards the fields below
-	changed  sync.Cond
-	requests []*request
-	weight   int // of requests
+	mu        sync.Mutex // guards the fields below
+	changed   sync.Cond
+	requests  []*request
+	weight    int // of requests
+	exclusive int // the number of requests with isExclusive
 
 	encoded   []byte
 	unsent    int                   // the size of encoded and of the write in progress
@@ -168,15 +173,30 @@ func (p *pipeline) awaitTurn(m *commandMemory) (err error) {
 	return err
 }
 
-// append adds a request. The caller must finish it.
-func (p *pipeline) append(r *request) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	r.opensPipeline = len(p.requests) == 0
-	p.requests = append(p.requests, r)
-	p.weight += r.weight()
-	if len(p.requests) == 2 {
-		p.server.pipelining.Add(1)
+// append adds a request, once no earlier one is exclusive. The caller must finish it.
+func (p *pipeline) append(r *request, isBacklogged func() bool) {
+	p.await(isBacklogged, func() bool {
+		if p.exclusive > 0 {
+			return false
+		}
+		r.opensPipeline = len(p.requests) == 0
+		p.requests = append(p.requests, r)
+		p.weight += r.weight()
+		if len(p.requests) == 2 {
+			p.server.pipelining.Add(1)
+		}
+		if r.op.mayAddKeys {
+			p.exclude(r)
+		}
+		return true
+	})
+}
+
+// exclude makes a request exclusive. p.mu must be held.
+func (p *pipeline) exclude(r *request) {
+	if !r.isExclusive {
+		r.isExclusive = true
+		p.exclusive++
 	}
 }
 
@@ -216,6 +236,9 @@ func (p *pipeline) encode(r *request) {
 	p.encoded = r.reply.Append(slices.Grow(p.encoded, r.reply.EncodedSize()), r.protocol)
 	p.unsent += len(p.encoded) - before
 	p.weight -= r.weight()
+	if r.isExclusive {
+		p.exclusive--
+	}
 	if !p.memory.TryGrow(p.unsent) {
 		p.memory.Force(p.unsent)
 		p.isShort = true

@@ -99,7 +99,7 @@ func TestPipelineActsLikeSequence(t *testing.T) {
 	templates := []string{
 		"INCR a", "INCR a", "INCR b", "STRLEN a", "SET a n", "SET a n NX", "APPEND a n", "DEL a", "DEL a b", "MSET a n b 1", "EXISTS a b",
 		"GETRANGE a 0 9", "SETRANGE a 700000 n", "SET a", "PING", "SELECT 1\nINCR a\nSELECT 0", "MULTI\nINCR a\nINCR b\nEXEC",
-		"WATCH a\nSET b n\nMULTI\nINCR a\nEXEC",
+		"WATCH a\nSET b n\nMULTI\nINCR a\nEXEC", "RENAME a b", "WATCH a b\nSET b n\nMULTI\nINCR a\nEXEC",
 	}
 	for seed := range uint64(10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -110,12 +110,14 @@ func TestPipelineActsLikeSequence(t *testing.T) {
 		}
 		replies := map[bool]string{}
 		for _, ordered := range []bool{false, true} {
-			o := Options{Service: newMapService(), OrderedPipelines: ordered, NonAtomicMulti: true}
+			s := newMapService()
+			o := Options{Service: s, Transactor: s, OrderedPipelines: ordered}
 			withOptions(t, o, func(c *pipeClient) { replies[ordered] = c.exchange(commands.String()) })
 		}
 		require.Equal(t, replies[true], replies[false], "seed %d", seed)
 		require.NotContains(t, replies[true], "TRYAGAIN")
-		withOptions(t, Options{Service: &narrowService{KVServer: newMapService()}, NonAtomicMulti: true}, func(c *pipeClient) {
+		s := newMapService()
+		withOptions(t, Options{Service: &narrowService{KVServer: s}, Transactor: s}, func(c *pipeClient) {
 			require.Equal(c, replies[true], c.exchange(commands.String()), "seed %d, with retries after overload", seed)
 		})
 	}

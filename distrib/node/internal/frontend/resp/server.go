@@ -9,10 +9,11 @@
 //  1. The connection's goroutine parses it, and reserves its memory (parse.go, memory.go).
 //  2. A command on the connection or on all keys is a barrier. It runs on that goroutine, after all
 //     earlier commands (dispatch.go).
-//  3. Package command turns any other into a function of one key's state (execute.go). It runs in
+//  3. Package command turns any other into a function of its keys' states (execute.go). It runs in
 //     the background, after the connection's earlier commands on its keys (batch.go).
-//  4. The store applies that function. It uses a get, a put, or a get and a compare-and-swap
-//     (store.go, update.go). A transaction or a script is one such function, and therefore atomic.
+//  4. On one key, the store applies that function with a get, a put, or a get and a swap
+//     (store.go, update.go). On several keys, it runs in a transaction (several_keys.go). A script
+//     or a MULTI is one such function, and therefore atomic.
 //  5. The replies are sent in the order of the commands (pipeline.go).
 //
 // docs/reference/redis.md lists the commands and the differences from Redis.
@@ -24,6 +25,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"hash/maphash"
 	"log/slog"
 	"net"
 	"sync"
@@ -44,7 +46,13 @@ import (
 type Options struct {
 	// Service executes the operations. It checks their permissions and limits, and counts them.
 	Service api.KVServer
-	// AdmitCommand, if not nil, accepts a command that writes several keys, or returns a status as
+	// Transactor, if not nil, makes the operations on several keys atomic. Without it, the server
+	// behaves as in a cluster whose version has no transactions.
+	Transactor Transactor
+	// OnFallback, if not nil, is called for each command that runs key by key because it exceeds
+	// the limits of a transaction, or because a disk is full.
+	OnFallback func()
+	// AdmitCommand, if not nil, accepts a command that writes key by key, or returns a status as
 	// Service does. The server runs an accepted command under admission.WithContinuation, and then
 	// calls release once. AdmitCommand must not block.
 	AdmitCommand func(context.Context) (release func(), err error)
@@ -69,8 +77,6 @@ type Options struct {
 	ScriptMemory int64
 	// AllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	AllowFlush bool
-	// NonAtomicMulti allows a transaction on several keys, whose commands then run one by one.
-	NonAtomicMulti bool
 	// OrderedPipelines makes a connection execute one command at a time.
 	OrderedPipelines bool
 	// Logger, if not nil, receives warnings.
@@ -82,6 +88,7 @@ type Server struct {
 	opts    Options
 	store   store
 	scripts scriptCache
+	keyUses keyUseTable
 	workers *script.Pool
 	started time.Time
 
@@ -114,10 +121,14 @@ func New(opts Options) *Server {
 	if opts.AdmitCommand == nil {
 		opts.AdmitCommand = func(context.Context) (func(), error) { return func() {}, nil }
 	}
+	if opts.OnFallback == nil {
+		opts.OnFallback = func() {}
+	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker, opts.ScriptMemory), started: time.Now()}
 	s.store = store{retries: retry.NewThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
 	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
 	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
+	s.keyUses.seed = maphash.MakeSeed()
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)
 	s.closing, s.close = context.WithCancel(context.Background())

@@ -32,7 +32,7 @@ type session struct {
 	selection     command.Selection
 	level         *api.Level
 	transaction   *transaction // nil outside MULTI
-	watched       *watchedKey  // may be nil
+	watched       watchSet
 }
 
 // reset puts the connection into its initial state.

@@ -61,10 +61,15 @@ func (s *store) emptyEntry() (command.Entry, error) {
 	return command.Entry{Now: now.UnixMilli()}, nil
 }
 
-// stateOf converts a response. If the key has siblings, the latest value wins.
-func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
-	k.Entry, err = s.emptyEntry()
-	k.context, k.version = r.GetContext(), r.GetVersion()
+// stateOf is stateAt for the current time.
+func (s *store) stateOf(r *api.GetResponse) (state, error) {
+	e, err := s.emptyEntry()
+	return stateAt(r, e.Now), err
+}
+
+// stateAt converts a response. If the key has siblings, the latest value wins.
+func stateAt(r *api.GetResponse, now int64) state {
+	k := state{Now: now, context: r.GetContext(), version: r.GetVersion()}
 	for _, v := range r.GetSiblings() {
 		at := distrib.Timestamp(v.Time)
 		k.time = max(k.time, at)
@@ -73,7 +78,7 @@ func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 			k.valueTime = at
 		}
 	}
-	return k, err
+	return k
 }
 
 // get reads a key. reserve is as in service.WithReserve. If it is nil, the service reserves the
@@ -189,15 +194,23 @@ func withRetries[R any](
 		}
 		f := failureOf(err)
 		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != api.ReasonAborted)
-		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
-		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
+		if !pauseForRetry(ctx, retries, f, n, deadline) {
 			return r, errorOf(f, ambiguous)
 		}
-		if f.Reason == api.ReasonOverloaded && !f.HotKey && !retries.Take() {
-			return r, errorOf(f, ambiguous)
-		}
-		time.Sleep(delay)
 	}
+}
+
+// pauseForRetry reports whether to retry after attempt n has failed with f. If so, it first waits.
+func pauseForRetry(ctx context.Context, retries *retry.Throttler, f *api.Failure, n int, deadline time.Time) bool {
+	delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
+	if !isTransient(f) || n >= maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
+		return false
+	}
+	if f.Reason == api.ReasonOverloaded && !f.HotKey && !retries.Take() {
+		return false
+	}
+	time.Sleep(delay)
+	return true
 }
 
 // failureOf returns the details of an error from the service.

@@ -159,13 +159,14 @@ var txnReasons = []struct {
 	{txn.ErrUpgradeRequired, codes.FailedPrecondition, api.ReasonUpgradeRequired},
 }
 
-// Transaction is a transaction of a caller in this process, which computes its writes from the keys.
+// Transaction is a transaction of a caller in this process, which computes its writes from the
+// keys.
 type Transaction struct {
 	Namespace string
 	// Keys lists 1 to distrib.MaxTxnKeys distinct keys.
 	Keys [][]byte
-	// MayWrite must be set if Decide can return writes. Such a transaction holds its keys, and needs
-	// fsyncs even if it writes nothing.
+	// MayWrite must be set if Decide can return writes. Such a transaction holds its keys, and
+	// needs fsyncs even if it writes nothing.
 	MayWrite bool
 	// Decide returns the writes, at most one for each key, given the contents of the keys. It runs on
 	// the caller's goroutine, possibly several times. Only its last call counts. If that returns an
@@ -176,39 +177,52 @@ type Transaction struct {
 	Reserve func(bytes int) bool
 }
 
-// Transact runs a transaction with admission control and metrics. It returns the error of Decide,
-// or a *core.WithheldError with the size that Reserve must allow, or an error with an api.Failure.
-// The last kind also wraps its cause, such as core.ErrDiskFull. A call after an error is a new
-// transaction.
-func (s *Server) Transact(ctx context.Context, q *Transaction) error {
+// CanTransact reports whether the cluster's version has transactions.
+func (s *Server) CanTransact() bool { return s.opts.Txn.CheckVersion() == nil }
+
+// Transact runs a transaction with admission control and metrics. It returns the timestamp of the
+// writes, or 0 if there are none.
+//
+// The error is that of Decide, or a *core.WithheldError with the size that Reserve must allow, or
+// an error with an api.Failure. The last kind also wraps its cause, such as core.ErrDiskFull. A
+// call after an error is a new transaction.
+func (s *Server) Transact(ctx context.Context, q *Transaction) (distrib.Timestamp, error) {
 	since := time.Now()
 	p, f := s.admit(ctx, nil, limits{node: s.limit})
 	if f != nil {
 		s.recordMetrics(q, f, since)
-		return statusOf(f)
+		return 0, statusOf(f)
 	}
 	defer p.release()
 	t, err := s.newTransaction(ctx, q.Namespace, q.MayWrite, len(q.Keys), func(i int) ([]byte, bool) { return q.Keys[i], q.MayWrite })
 	var refusal error
+	var r txn.Result
 	if err == nil {
-		_, err = t.run(ctx, func() (writes []protocol.Write, _ error) {
+		r, err = t.run(ctx, func() (writes []protocol.Write, _ error) {
+			at, err := s.timestamp()
+			if err != nil {
+				return nil, err
+			}
 			current := make([]*api.GetResponse, len(t.reads))
 			for i := range current {
 				current[i] = t.current(i)
 			}
 			writes, refusal = q.Decide(current)
+			for i := range writes {
+				writes[i].Value.Time = at
+			}
 			return writes, refusal
 		}, q.Reserve)
 	}
 	if missingBytes(err) > 0 {
-		return err
+		return 0, err
 	}
 	if err != nil && (refusal == nil || !errors.Is(err, refusal)) {
 		f = t.failure(ctx, err)
 		err = &causeError{statusOf(f), err}
 	}
 	s.recordMetrics(q, f, since)
-	return err
+	return r.Time, err
 }
 
 // causeError is a status that also wraps its cause.

@@ -29,7 +29,9 @@ type Sources struct {
 	Clock        func() Clock
 	Watches      func() Watches
 	Transactions func() Transactions
-	ReadReplicas func() ReadReplicas
+	// RedisFallbacks counts the Redis commands that could not run as a transaction.
+	RedisFallbacks func() int64
+	ReadReplicas   func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
 	// Versions returns the cumulative count of values that the replica has loaded, and the share of
@@ -127,13 +129,15 @@ var (
 	watchChanges    = desc("watch_notifications_total", "Changes reported to watches.")
 	watchesRejected = desc("watches_rejected_total", "Watches rejected at the node's limit.")
 
-	txnConflicts = desc("txn_conflicts_total", "Attempts of transactions that this node has repeated.")
-	txnSettled   = desc("txn_settled_total", "Attempts of transactions that this node has aborted or finished for a waiting operation.")
-	clockOffset  = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
-	clockError   = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
-	clockLimit   = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
-	clockSkewed  = desc("clock_skewed", "1 while this node does not coordinate requests because its clock is wrong, and otherwise 0.")
-	certificate  = desc("certificate_expiry_timestamp_seconds", "Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.")
+	txnConflicts   = desc("txn_conflicts_total", "Attempts of transactions that this node has repeated.")
+	txnSettled     = desc("txn_settled_total", "Attempts of transactions that this node has aborted or finished for a waiting operation.")
+	redisFallbacks = desc("redis_non_atomic_commands_total", "Redis commands that ran key by key because of the limits of a transaction, or a full disk.")
+
+	clockOffset = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
+	clockError  = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
+	clockLimit  = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
+	clockSkewed = desc("clock_skewed", "1 while this node does not coordinate requests because its clock is wrong, and otherwise 0.")
+	certificate = desc("certificate_expiry_timestamp_seconds", "Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.")
 )
 
 // Describe implements prometheus.Collector. It describes nothing, because the set of metrics
@@ -239,6 +243,9 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 		t := s.Transactions()
 		count(txnConflicts, t.Conflicts)
 		count(txnSettled, t.Settled)
+	}
+	if s.RedisFallbacks != nil {
+		count(redisFallbacks, s.RedisFallbacks())
 	}
 	if s.Watches != nil {
 		w := s.Watches()

@@ -30,15 +30,18 @@ func TestRedisClients(t *testing.T) {
 	t.Run("go-redis and redsync", func(t *testing.T) { testGoClients(t, first, second) })
 	t.Run("redis-cli and redis-benchmark", func(t *testing.T) { testCommandLineClients(t, first) })
 	t.Run("node", func(t *testing.T) { testNodeClients(t, first, second) })
-	t.Run("Laravel", func(t *testing.T) { testCacheFramework(t, first, "php", "testdata/laravel.php") })
-	t.Run("Symfony Lock", func(t *testing.T) { testCacheFramework(t, first, "php", "testdata/symfony.php") })
-	t.Run("limits", func(t *testing.T) { testCacheFramework(t, second, "/usr/bin/python3", "testdata/moving_window.py") })
-	t.Run("django-redis", func(t *testing.T) { testCacheFramework(t, second, "/usr/bin/python3", "testdata/django_cache.py") })
+	t.Run("Laravel", func(t *testing.T) { testCacheFramework(t, first, php, "testdata/laravel.php") })
+	t.Run("Symfony Lock", func(t *testing.T) { testCacheFramework(t, first, php, "testdata/symfony.php") })
+	t.Run("limits", func(t *testing.T) { testCacheFramework(t, second, testenv.RedisPython, "testdata/rate_limits.py") })
+	t.Run("redis-py", func(t *testing.T) { testCacheFramework(t, second, testenv.RedisPython, "testdata/pipelines.py") })
+	t.Run("Django", func(t *testing.T) { testCacheFramework(t, second, testenv.RedisPython, "testdata/django_cache.py") })
 }
 
+func php(t testing.TB) string { return testenv.Tool(t, "php") }
+
 // testCacheFramework runs a program that uses and then clears database 1. The program uses
-// Debian's packages, which .ci/tools deploy installs.
-func testCacheFramework(t *testing.T, addr, interpreter, program string) {
+// libraries that .ci/tools deploy installs.
+func testCacheFramework(t *testing.T, addr string, interpreter func(testing.TB) string, program string) {
 	testenv.Acceptance(t)
 	const exitMissingLibrary = 3
 	kept, cache := redis.NewClient(&redis.Options{Addr: addr}), redis.NewClient(&redis.Options{Addr: addr, DB: 1})
@@ -47,7 +50,7 @@ func testCacheFramework(t *testing.T, addr, interpreter, program string) {
 	require.NoError(t, kept.Set(t.Context(), "order", "paid", 0).Err())
 	require.NoError(t, cache.Set(t.Context(), "order", "cached", 0).Err())
 	host, port, _ := net.SplitHostPort(addr)
-	cmd := exec.CommandContext(t.Context(), testenv.Tool(t, interpreter), program, host, port)
+	cmd := exec.CommandContext(t.Context(), interpreter(t), program, host, port)
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() == exitMissingLibrary && os.Getenv("CI") != "true" {
 		t.Skipf("the libraries of %s are not installed; run .ci/tools deploy", program)

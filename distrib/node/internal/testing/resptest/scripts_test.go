@@ -105,7 +105,7 @@ func compareScript(t *testing.T, valkey, cambium session, body string) (outcome 
 	return "succeeded"
 }
 
-var refusal = regexp.MustCompile(`(is not supported( in scripts)?|one key in KEYS|' command); nothing was written$`)
+var refusal = regexp.MustCompile(`(is not supported( in scripts)?|' command); nothing was written$`)
 
 func TestUnusualScripts(t *testing.T) {
 	valkey, cambium := connectToBoth(t)

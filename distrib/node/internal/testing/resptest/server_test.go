@@ -90,7 +90,8 @@ func TestServer(t *testing.T) {
 		"commands": testCommands, "transactions": testTransactions, "scripts": testScripts, "script limits": testScriptLimits,
 		"scan": testScan, "concurrent updates": testConcurrentUpdates, "pipeline": testPipeline, "bad requests": testBadRequests,
 		"other clients": testOtherClients, "refused selection": testRefusedSelection, "databases": testDatabases, "large values": testLargeValues,
-		"collections": testCollections,
+		"collections": testCollections, "undeclared keys": testUndeclaredKeys, "watch of several keys": testWatchOfSeveralKeys,
+		"concurrent keys": testConcurrentKeys,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := connect(t, redis.Options{Addr: n.RESPAddr()})
@@ -111,7 +112,8 @@ func testCommands(_ *testing.T, _ *node.Node, s session) {
 		"select 0", "OK", "select 16", "ERR DB index", "auth x", "ERR AUTH called without", "hello 4", "NOPROTO", "client setname app", "OK",
 		"client getname", "app", "client kill x", "ERR unknown subcommand", "config get append*", `map\[appendfsync:always appendonly:yes\]`,
 		"command info get nosuch", `\[\[get 2 \[readonly\] 1 1 1\] <nil>\]`, "info server", "# Server\r\nredis_version:",
-		"cambium.namespace nosuch", "ERR .*nosuch", "subscribe c", "ERR unknown command",
+		"cambium.namespace nosuch", "ERR .*nosuch", "subscribe c", "ERR unknown command", "publish c m", "0",
+		"command info rename msetnx", `\[\[rename 3 \[write\] 1 2 1\] \[msetnx -3 \[write\] 1 -1 2\]\]`,
 	)
 }
 
@@ -120,16 +122,15 @@ func testTransactions(t *testing.T, n *node.Node, s session) {
 	s.expect(
 		"multi", "OK", "set k a", "QUEUED", "incr k", "QUEUED", "append k b", "QUEUED", "exec", `\[OK ERR value is not .* 2\]`,
 		"multi", "OK", "set k c", "QUEUED", "nosuch", "ERR unknown", "exec", "EXECABORT",
-		"multi", "OK", "set k d", "QUEUED", "set j d", "CROSSSLOT", "nosuch", "ERR unknown", "set k e", "CROSSSLOT",
-		"exec", "EXECABORT .*--resp-non-atomic-multi",
 		"multi", "OK", "del k", "QUEUED", "discard", "OK", "mget k j", `\[ab <nil>\]`, "multi", "OK", "exec", `\[\]`,
 		"multi", "OK", "unwatch", "QUEUED", "evalsha 00 1 k", "QUEUED", "exec", `\[OK NOSCRIPT`,
 		"watch k", "OK", "multi", "OK", "set k e", "QUEUED", "exec", `\[OK\]`,
 	)
 	// A client that ignores the error of WATCH must not write without protection.
+	invalid := "watch k " + strings.Repeat("j", 1025)
 	s.expect(
-		"watch k j", "ERR WATCH on several keys", "watch k", "ERR an earlier WATCH", "multi", "OK", "set k x", "QUEUED", "exec", "EXECABORT WATCH",
-		"watch k j", "ERR", "unwatch", "OK", "multi", "OK", "get k", "QUEUED", "exec", `\[e\]`,
+		invalid, "ERR", "watch k", "ERR an earlier WATCH", "multi", "OK", "set k x", "QUEUED", "exec", "EXECABORT WATCH",
+		invalid, "ERR", "unwatch", "OK", "multi", "OK", "get k", "QUEUED", "exec", `\[e\]`,
 	)
 	// A key that has changed back counts as changed.
 	for _, change := range [][]string{{"set k f", "OK", "set k e", "OK"}, {"del k", "1"}, {"set k f", "OK", "del k", "1"}} {
@@ -159,13 +160,11 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 	require.Equal(t, "[4 4 1 <nil> x]", s.do("eval", increment, 1, "k", 2))
 	sha := s.do("script", "load", increment)
 	s.expect(
-		"evalsha "+sha+" 1 k 1", `\[6 `, "evalsha_ro "+sha+" 1 k 1", "NOPERM", "evalsha "+sha+" 2 k j", "CROSSSLOT .*several keys",
+		"evalsha "+sha+" 1 k 1", `\[6 `, "evalsha_ro "+sha+" 1 k 1", "NOPERM",
 		"multi", "OK", "incr k", "QUEUED", "evalsha "+sha+" 1 k 1", "QUEUED", "exec", `\[7 \[9 `,
 		"script flush", "OK", "evalsha "+sha+" 1 k 1", "NOSCRIPT", "script load )", "ERR Error compiling",
 	)
 	for script, want := range map[string]string{
-		"return redis.call('get', 'other')":           "^CROSSSLOT .*only the one key",
-		"return redis.call('del', KEYS[1], 'other')":  "^CROSSSLOT .*only the one key",
 		"return redis.call('keys', '*')":              "not supported in scripts",
 		"return redis.pcall('incrby', KEYS[1], 'x')":  "^ERR value is not an integer",
 		"leak = 1; string.len = nil; return leak":     "readonly table",
@@ -180,7 +179,7 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 		require.Contains(t, s.do("eval", "return "+name, 0), "does not exist", name)
 	}
 	s.expect("get k", "9")
-	require.NotContains(t, s.do("info", "memory"), "maxmemory_policy", "Symfony would rely on scripts on several keys")
+	require.NotContains(t, s.do("info", "memory"), "maxmemory_policy", "Symfony would rely on scripts with many undeclared keys")
 }
 
 func testScriptLimits(t *testing.T, _ *node.Node, s session) {
@@ -322,11 +321,9 @@ func testOtherClients(t *testing.T, n *node.Node, s session) {
 }
 
 func TestOptionsAndShutdown(t *testing.T) {
-	n := startNode(t, node.Config{RESPNonAtomicMulti: true})
+	n := startNode(t, node.Config{})
 	connect(t, redis.Options{Addr: n.RESPAddr()}).expect(
 		"flushdb", "ERR .*--resp-allow-flush", "select 1", "OK", "flushdb", "OK", "flushall", "ERR .*--resp-allow-flush",
-		"multi", "OK", "set a 1", "QUEUED", "incr b", "QUEUED", "mget a b", "QUEUED", "exec", `\[OK 1 \[1 1\]\]`,
-		"watch a", "OK", "multi", "OK", "incr b", "QUEUED", "exec", "EXECABORT .*watched key",
 	)
 	c, err := net.Dial("tcp", n.RESPAddr())
 	require.NoError(t, err)
@@ -373,8 +370,10 @@ func TestAuthentication(t *testing.T) {
 	reader.expect(
 		"get k", "1", "incr k", "NOPERM", "flushall", "NOPERM", "eval return(redis.call('get',KEYS[1])) 1 k", "1",
 		"eval return(redis.call('del',KEYS[1])) 1 k", "NOPERM", "multi", "OK", "del k", "NOPERM", "exec", "EXECABORT",
+		"mget k j", `\[1 <nil>\]`, "rename k j", "NOPERM", "eval return(redis.call('get','k')) 1 j", "1", "eval return(redis.call('del','k')) 1 j", "NOPERM",
 	)
-	withToken("monitor", certs.Access{Role: certs.Monitor}).expect("ping", "PONG", "get k", "NOPERM", "keys *", "NOPERM", "eval return 0", "NOPERM")
+	withToken("monitor", certs.Access{Role: certs.Monitor}).expect("ping", "PONG", "get k", "NOPERM", "keys *", "NOPERM", "eval return 0", "NOPERM",
+		"mget k j", "NOPERM")
 	shop := withToken("shop", certs.Access{Namespaces: map[string]certs.Role{"orders": certs.ReadWrite}})
 	shop.expect("cambium.namespace", "orders", "get k", "redis: nil", "incrby k 5", "5", "flushall", "OK", "incrby k 7", "7")
 	require.Contains(t, shop.do("cambium.namespace", ""), "NOPERM")

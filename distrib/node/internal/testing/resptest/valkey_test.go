@@ -49,7 +49,7 @@ func randomCommand(rng *rand.Rand) (args []any) {
 	name := names[rng.IntN(len(names))]
 	args = []any{name, "k"}
 	switch name {
-	case "ttl", "pttl", "time", "setex", "psetex", "expire", "pexpire", "msetnx", "mset":
+	case "ttl", "pttl", "time", "setex", "psetex", "expire", "pexpire", "msetnx", "mset", "copy", "smove":
 		return []any{"set", "k", pick(values)}
 	case "set":
 		args = append(args, pick(values))

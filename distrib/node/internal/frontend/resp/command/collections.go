@@ -34,13 +34,13 @@ func withCollections(specs map[string]*spec) map[string]*spec {
 
 // outOfScope lists the Redis commands that users are likely to miss, by feature.
 var outOfScope = map[string]string{
-	"collection commands that accept several keys": `lmove lmpop rpoplpush sdiff sdiffstore sinter sintercard sinterstore smove sunion sunionstore
+	"commands that combine several collections": `lmpop sdiff sdiffstore sinter sintercard sinterstore sunion sunionstore
 		zdiff zdiffstore zinter zintercard zinterstore zmpop zrangestore zunion zunionstore`,
 	"blocking commands": "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
 	"SORT and OBJECT":   "sort sort_ro object",
 	"geo commands":      "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
 	"streams":           "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim",
-	"pub/sub commands":  "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+	"subscriptions":     "psubscribe pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
 	"TTLs of fields":    "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
 }
 

@@ -1,4 +1,4 @@
-// Package command implements the Redis commands on keys as functions of one key's state.
+// Package command implements the Redis commands on keys as functions of their keys' states.
 //
 //	call, err := command.Parse(args) // for example INCR hits
 //	entry := command.Entry{Now: now} // the state of the key "hits"
@@ -32,6 +32,16 @@ type Entry struct {
 	Now     int64 // the cluster's time, in Unix milliseconds
 	Written bool  // a command has set or deleted the key
 }
+
+// Keyspace holds the entries on which a call operates.
+type Keyspace interface {
+	// Entry returns the same pointer for equal keys. For a nil key it returns any entry that has
+	// the time.
+	Entry(key []byte) *Entry
+}
+
+// Entry makes e the Keyspace of a call whose keys are all the key of e.
+func (e *Entry) Entry([]byte) *Entry { return e }
 
 // set stores a string. expires is as in setExpiry.
 func (e *Entry) set(value []byte, expires int64) {
@@ -69,6 +79,7 @@ const (
 	noKey
 	allKeys  // every argument
 	keyPairs // every other argument
+	twoKeys  // a source and a destination
 )
 
 // spec describes a command.
@@ -83,6 +94,9 @@ type spec struct {
 	allocates func(e *Entry, args [][]byte) int
 	// combine merges the replies for the single keys of allKeys and keyPairs.
 	combine func([]Reply) Reply
+	// runAll and allocatesAll replace run and allocates for a command that needs its keys at once.
+	runAll       func(Call, Keyspace) Reply
+	allocatesAll func(Call, Keyspace) int
 }
 
 var specs = withCollections(map[string]*spec{
@@ -101,7 +115,7 @@ var specs = withCollections(map[string]*spec{
 	"psetex":   {arity: 4, access: Overwrite, run: setWithExpiry("psetex", milliseconds)},
 	"mset":     {arity: -3, access: Overwrite, run: set, keys: keyPairs, combine: func([]Reply) Reply { return OK }},
 	"setnx":    {arity: 3, access: Modify, run: setIfAbsent},
-	"msetnx":   {arity: -3, access: Modify, run: setIfAbsent},
+	"msetnx":   {arity: -3, access: Modify, runAll: setIfAllAbsent, keys: keyPairs},
 	"getset":   {arity: 3, access: Modify, run: onString(getSet)},
 	"getdel":   {arity: 2, access: Modify, run: onString(getDelete)},
 	"getex":    {arity: -2, access: Modify, run: onString(getAndExpire)},
@@ -111,6 +125,13 @@ var specs = withCollections(map[string]*spec{
 	"del":      {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
 	"unlink":   {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
 	"delifeq":  {arity: 3, access: Modify, run: onString(deleteIfEqual)},
+
+	"rename":    {arity: 3, access: Modify, runAll: rename, keys: twoKeys},
+	"renamenx":  {arity: 3, access: Modify, runAll: renameIfAbsent, keys: twoKeys},
+	"copy":      {arity: -3, access: Modify, runAll: copyKey, keys: twoKeys},
+	"lmove":     {arity: 5, access: Modify, runAll: moveElement, keys: twoKeys, allocatesAll: moveSize},
+	"rpoplpush": {arity: 3, access: Modify, runAll: moveElement, keys: twoKeys, allocatesAll: moveSize},
+	"smove":     {arity: 4, access: Modify, runAll: moveMember, keys: twoKeys, allocatesAll: moveSize},
 
 	"incr":        {arity: 2, access: Modify, run: onString(increment(1))},
 	"incrby":      {arity: 3, access: Modify, run: onString(increment(1))},
@@ -131,6 +152,8 @@ var specs = withCollections(map[string]*spec{
 	"ping": {arity: -1, run: ping, keys: noKey},
 	"echo": {arity: 2, run: ping, keys: noKey},
 	"time": {arity: 1, run: currentTime, keys: noKey},
+	// No client can subscribe, so none receives the message.
+	"publish": {arity: 3, run: func(*Entry, [][]byte) Reply { return Int(0) }, keys: noKey},
 })
 
 // stateErrors are the errors for an absent key that do not mean an invalid argument.
@@ -167,12 +190,14 @@ func Info(name string) Reply {
 	if s.access == Read {
 		flag = "readonly"
 	}
-	keys := [...][3]int64{firstKey: {1, 1, 1}, allKeys: {1, -1, 1}, keyPairs: {1, -1, 2}}[s.keys]
+	keys := [...][3]int64{firstKey: {1, 1, 1}, allKeys: {1, -1, 1}, keyPairs: {1, -1, 2}, twoKeys: {1, 2, 1}}[s.keys]
 	return Array(Text(name), Int(int64(s.arity)), Array(Status(flag)), Int(keys[0]), Int(keys[1]), Int(keys[2]))
 }
 
 // Call is a command with its arguments.
 type Call struct {
+	Database int // the connection's database, which the caller sets
+
 	spec *spec
 	name string
 	args [][]byte // without the name
@@ -182,7 +207,7 @@ type Call struct {
 // an Error. The call retains args.
 func Parse(args [][]byte) (Call, error) {
 	name := Name(args[0])
-	c := Call{specs[name], name, args[1:]}
+	c := Call{spec: specs[name], name: name, args: args[1:]}
 	if c.spec == nil {
 		return c, unknownCommand(args[0])
 	}
@@ -234,6 +259,8 @@ func (c Call) Keys() [][]byte {
 		return nil
 	case firstKey:
 		return c.args[:1]
+	case twoKeys:
+		return c.args[:2]
 	case allKeys:
 		return c.args
 	}
@@ -244,31 +271,40 @@ func (c Call) Keys() [][]byte {
 	return keys
 }
 
-// Allocates returns the most bytes that Apply allocates for e, apart from a small amount for each
+// Allocates returns the most bytes that Apply allocates, apart from a small amount for each
 // argument.
-func (c Call) Allocates(e *Entry) int {
-	if c.spec.allocates == nil {
-		return 0
+func (c Call) Allocates(keys Keyspace) int {
+	switch {
+	case c.spec.allocatesAll != nil:
+		return c.spec.allocatesAll(c, keys)
+	case c.spec.allocates != nil:
+		return c.spec.allocates(keys.Entry(c.args[0]), c.args[1:])
 	}
-	return c.spec.allocates(e, c.args[1:])
+	return 0
 }
 
-// Apply executes a call whose keys are all the key of e.
-func (c Call) Apply(e *Entry) Reply {
-	switch c.spec.keys {
-	case noKey:
-		return c.spec.run(e, c.args)
-	case firstKey:
-		return c.spec.run(e, c.args[1:])
+// Apply executes the call. keys must have all of its keys.
+func (c Call) Apply(keys Keyspace) Reply {
+	switch {
+	case c.spec.runAll != nil:
+		return c.spec.runAll(c, keys)
+	case c.spec.keys == noKey:
+		return c.spec.run(keys.Entry(nil), c.args)
+	case c.spec.keys == firstKey:
+		return c.spec.run(keys.Entry(c.args[0]), c.args[1:])
 	}
-	parts := make([]Reply, len(c.Keys()))
-	for i := range parts {
-		parts[i] = c.ApplyPart(i, e)
+	names := c.Keys()
+	parts := make([]Reply, len(names))
+	for i, key := range names {
+		parts[i] = c.ApplyPart(i, keys.Entry(key))
 	}
 	return c.Combine(parts)
 }
 
-// ApplyPart executes the part of a call with several keys that concerns Keys()[i].
+// IsSeparable reports whether the call can also run key by key, with ApplyPart and Combine.
+func (c Call) IsSeparable() bool { return c.spec.combine != nil }
+
+// ApplyPart executes the part of a separable call that concerns Keys()[i].
 func (c Call) ApplyPart(i int, e *Entry) Reply {
 	if c.spec.keys == keyPairs {
 		return c.spec.run(e, c.args[2*i+1:2*i+2])

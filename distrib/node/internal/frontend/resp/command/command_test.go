@@ -45,7 +45,7 @@ func TestCommands(t *testing.T) {
 			"append k hello", ":5", "getrange k 1 -2", "$3 ell", "setrange k 1 a", ":5", "setbit k 2 0", ":1", "get k", "$5 Hallo",
 			"setrange k 10485760 a", "-ERR string exceeds", "setbit k 83886080 1", "-ERR string exceeds",
 		},
-		"several keys": {"mset k a k b", "+OK", "exists k k", ":2", "del k k", ":1", "mset k a k", "-ERR wrong number", "msetnx k a j b", "-ERR MSETNX"},
+		"several keys": {"mset k a k b", "+OK", "exists k k", ":2", "del k k", ":1", "mset k a k", "-ERR wrong number", "msetnx k a k b", ":1"},
 		"hashes": {
 			"hset k a 1 b 2", ":2", "expire k 5", ":1", "hincrby k a 2", ":3", "ttl k", ":5", "get k", "-WRONGTYPE", "hdel k a b", ":2", "type k", "+none",
 		},

@@ -109,12 +109,7 @@ func setWithExpiry(name string, u timeUnit) func(*Entry, [][]byte) Reply {
 }
 
 func setIfAbsent(e *Entry, args [][]byte) Reply {
-	switch {
-	case len(args)%2 == 0:
-		return ArityError("msetnx").Reply()
-	case len(args) > 1:
-		return Error("ERR MSETNX with several keys is not supported, because writes are atomic only on one key").Reply()
-	case e.Exists:
+	if e.Exists {
 		return Int(0)
 	}
 	e.set(args[0], 0)

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"strings"
 
@@ -25,13 +26,16 @@ func SHA(source []byte) string {
 }
 
 // refusalCode matches a refusal that already has an error code.
-var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|CROSSSLOT|OOM) `)
+var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|OOM) `)
 
 // evaluate runs a script in a new interpreter, so that no script can affect a later one. If ctx
 // ends, the script stops at its next instruction, and the result is meaningless.
 func evaluate(ctx context.Context, r *Request) (result *Result) {
 	defer func() {
-		if reason := recover(); reason != nil { // see refuse
+		reason := recover()
+		if len(r.missing) > 0 {
+			result = &Result{Missing: r.missing}
+		} else if reason != nil { // see refuse
 			text := fmt.Sprint(reason)
 			if !refusalCode.MatchString(text) {
 				text = "ERR " + text
@@ -50,7 +54,6 @@ func evaluate(ctx context.Context, r *Request) (result *Result) {
 	l := newInterpreter(r, source)
 	defer l.Close()
 	l.SetContext(ctx)
-	r.Entry.Written = false
 	result = &Result{}
 	l.Push(l.NewFunctionFromProto(proto))
 	if raised := protectedCall(l); raised != nil {
@@ -58,9 +61,8 @@ func evaluate(ctx context.Context, r *Request) (result *Result) {
 	} else if result.Reply, err = replyOf(l.Get(1), 0, new(int)); err != nil {
 		return &Result{Reply: command.ErrorReply(err)}
 	}
-	if r.Entry.Written {
-		result.Entry = r.Entry
-	}
+	maps.DeleteFunc(r.Entries, func(_ string, e *command.Entry) bool { return !e.Written })
+	result.Written = r.Entries
 	return result
 }
 
@@ -152,21 +154,29 @@ func (r *Request) call(l *lua.LState) command.Reply {
 	if err != nil {
 		return checkError(command.ErrorReply(err))
 	}
-	for _, key := range c.Keys() {
-		if len(r.Keys) == 0 || !bytes.Equal(key, r.Keys[0]) {
-			panic(fmt.Sprintf("CROSSSLOT the script accessed the key %.64q, but a script may access only the one key in KEYS", key))
-		}
-	}
 	if r.ReadOnly && c.Access() != command.Read {
 		panic("NOPERM the script is read-only, or the client may not write")
 	}
-	return checkError(c.Apply(&r.Entry))
+	r.requireEntries(c.Keys())
+	c.Database = r.Database
+	return checkError(c.Apply(r))
+}
+
+// requireEntries ends the script if r lacks any of the keys. As with a refusal, pcall cannot catch
+// that. It names at most one key more than a transaction can have.
+func (r *Request) requireEntries(keys [][]byte) {
+	for _, key := range keys {
+		if r.Entry(key) == nil && len(r.missing) <= distrib.MaxTxnKeys {
+			r.missing = append(r.missing, key)
+		}
+	}
+	refuseIf(len(r.missing) > 0, "a key without an entry")
 }
 
 // sharedError matches the errors of commands that have the same text in Redis.
 var sharedError = regexp.MustCompile(`^WRONGTYPE |^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would |` +
 	`hash value is not |no such key$|index out of range$|min or max |resulting score is not |value is NaN |invalid cursor$|` +
-	`.* options at the same time |INCR option |(COUNT|MAXLEN) can't |syntax error, (LIMIT|WITHSCORES) )`)
+	`.* options at the same time |INCR option |(COUNT|MAXLEN) can't |syntax error, (LIMIT|WITHSCORES) |source and destination |DB index )`)
 
 // checkError refuses the script if reply is an error that may differ from Redis's.
 func checkError(reply command.Reply) command.Reply {

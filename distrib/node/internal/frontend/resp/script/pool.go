@@ -2,11 +2,11 @@
 //
 //	pool := script.NewPool([]string{"kvnode", "script-worker"}, 0) // that command calls Serve
 //	defer pool.Close()
-//	result, err := pool.Run(ctx, &script.Request{Source: source, Keys: keys, Entry: entry}, reserve)
+//	result, err := pool.Run(ctx, &script.Request{Source: source, Keys: keys, Entries: entries}, reserve)
 //
-// A script is a pure function of one key's state. The worker receives that state and returns the
-// new one, so it has no way to reach another key. Its Lua environment has no functions for files,
-// processes or the network.
+// A script is a pure function of its keys' states. The worker receives those states and returns the
+// new ones. If the script needs another key, the worker only names it. Its Lua environment has no
+// functions for files, processes or the network.
 //
 // A separate process is needed because gopher-lua cannot limit a script's memory, and cannot
 // interrupt a pattern match. A worker exits if a script exceeds a limit, and the pool replaces it.
@@ -30,15 +30,33 @@ type Request struct {
 	Tenant      string // the pool shares its workers between tenants
 	Source      []byte
 	CompileOnly bool
-	Keys, Args  [][]byte // all Keys are the key of Entry
-	Entry       command.Entry
-	ReadOnly    bool // commands that write fail
+	Keys, Args  [][]byte
+	Entries     Entries // the keys that the script can use
+	Now         int64   // as in command.Entry
+	Database    int     // as in command.Call
+	ReadOnly    bool    // commands that write fail
+
+	missing [][]byte // becomes Result.Missing
+}
+
+// Entries holds the states of keys.
+type Entries map[string]*command.Entry
+
+// Entry implements command.Keyspace.
+func (r *Request) Entry(key []byte) *command.Entry {
+	if key == nil {
+		return &command.Entry{Now: r.Now}
+	}
+	return r.Entries[string(key)]
 }
 
 // Result is the output of a script. As in Redis, a script that raises an error keeps its writes.
 type Result struct {
-	Reply command.Reply
-	Entry command.Entry // only valid if Entry.Written is set
+	Reply   command.Reply
+	Written Entries
+	// Missing, if not empty, lists the keys of a command that Request.Entries lacks. The script has
+	// stopped at that command, and the other fields are empty.
+	Missing [][]byte
 }
 
 const (
@@ -80,8 +98,8 @@ func NewPool(command []string, memory int64) *Pool {
 
 // Run executes a script. ctx limits only the waits for a free worker. Run does not retain r.
 //
-// Before Run allocates the result, it calls reserve with the Size of the reply plus the length of
-// the new value. It does so at most once, on the caller's goroutine, and reserve must not block. If
+// Before Run allocates the result, it calls reserve with the size of the reply and of the new
+// values. It does so at most once, on the caller's goroutine, and reserve must not block. If
 // reserve fails, Run returns that error. Any other error is a command.Error. The caller owns the
 // reservation, even if Run fails afterwards.
 func (p *Pool) Run(ctx context.Context, r *Request, reserve func(bytes int) error) (*Result, error) {
@@ -156,10 +174,9 @@ func (w *worker) run(p *Pool, r *Request, sliced bool, reserve func(int) error) 
 	}
 	err = reserve(int(size))
 	if err == nil {
-		result = &Result{Reply: w.receive(), Entry: w.receiveEntry()}
+		result = w.receiveResult()
 	} else {
-		w.discard() // the reply
-		w.discard() // the entry
+		w.discard()
 	}
 	if w.err != nil {
 		_, reason := w.stop()

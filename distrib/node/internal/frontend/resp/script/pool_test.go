@@ -34,7 +34,7 @@ func newTestPool(t *testing.T) *Pool {
 }
 
 func request(source string) *Request {
-	return &Request{Source: []byte(source), Keys: [][]byte{[]byte("k")}}
+	return &Request{Source: []byte(source), Keys: [][]byte{[]byte("k")}, Entries: Entries{"k": {}}}
 }
 
 func unlimited(int) error { return nil }
@@ -55,7 +55,7 @@ func TestRefusalsCannotBeCaught(t *testing.T) {
 		result, err := p.Run(t.Context(), request("redis.call('set', KEYS[1], 1) pcall(function() "+source+" end)"), unlimited)
 		require.NoError(t, err, source)
 		require.Regexp(t, "(not supported|overflow).*nothing was written", string(result.Reply.Bytes), source)
-		require.False(t, result.Entry.Written, source)
+		require.Empty(t, result.Written, source)
 	}
 }
 
@@ -84,9 +84,9 @@ func TestReserveComesBeforeAllocation(t *testing.T) {
 			return nil
 		})
 		require.NoError(t, err)
-		require.Len(t, result.Entry.Value, size)
+		require.Len(t, result.Written["k"].Value, size)
 		require.Len(t, result.Reply.Items[0].Bytes, size)
-		require.Equal(t, result.Reply.Size()+size, reserved)
+		require.InDelta(t, result.Reply.Size()+size+512, reserved, 512)
 	}), 2*size+size/4)
 }
 
@@ -130,10 +130,10 @@ func TestEndlessScriptsDoNotStopShortOnes(t *testing.T) {
 
 func TestRerunWritesOnce(t *testing.T) {
 	r := request("redis.call('incr', KEYS[1]) redis.sha1hex(('a'):rep(1e7)) for i = 1, 3e5 do end")
-	r.Entry = command.Entry{Exists: true, Value: []byte("1"), Expires: 9, Now: 5}
+	r.Entries["k"] = &command.Entry{Exists: true, Value: []byte("1"), Expires: 9, Now: 5}
 	result, err := newTestPool(t).Run(t.Context(), r, unlimited)
 	require.NoError(t, err)
-	require.Equal(t, command.Entry{Exists: true, Value: []byte("2"), Expires: 9, Now: 5, Written: true}, result.Entry)
+	require.Equal(t, command.Entry{Exists: true, Value: []byte("2"), Expires: 9, Now: 5}, *result.Written["k"])
 }
 
 // TestLaneIsFair counts the scripts that must end before a late request gets a worker.

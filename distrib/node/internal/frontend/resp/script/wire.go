@@ -90,7 +90,8 @@ func (p *pipe) sendRequest(r *Request, sliced bool) {
 			p.write(command.Bulk(b))
 		}
 	}
-	p.send(command.Bulk(r.Source), command.Bool(r.CompileOnly), command.Bool(r.ReadOnly), entryMessage(r.Entry), command.Bool(sliced))
+	p.write(command.Bulk(r.Source), command.Bool(r.CompileOnly), command.Bool(r.ReadOnly), command.Int(r.Now), command.Int(int64(r.Database)))
+	p.send(entriesMessage(r.Entries), command.Bool(sliced))
 }
 
 func (p *pipe) receiveRequest() (r *Request, sliced bool) {
@@ -100,21 +101,53 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 			*list = append(*list, p.receive().Bytes)
 		}
 	}
-	r.Source, r.CompileOnly, r.ReadOnly, r.Entry = p.receive().Bytes, p.receive().Int != 0, p.receive().Int != 0, p.receiveEntry()
+	r.Source, r.CompileOnly, r.ReadOnly = p.receive().Bytes, p.receive().Int != 0, p.receive().Int != 0
+	r.Now, r.Database = p.receive().Int, int(p.receive().Int)
+	r.Entries = p.entriesOf(p.receive())
 	return r, p.receive().Int != 0
 }
 
-func entryMessage(e command.Entry) command.Reply {
-	return command.Array(
-		command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now),
-		command.Bool(e.Written), command.Int(int64(e.Type)),
-	)
+// sendResult sends the size of a result, and then the result as one message.
+func (p *pipe) sendResult(r *Result) {
+	missing := command.Array()
+	for _, key := range r.Missing {
+		missing.Items = append(missing.Items, command.Bulk(key))
+	}
+	m := command.Array(r.Reply, entriesMessage(r.Written), missing)
+	p.send(command.Int(int64(m.Size())), m)
 }
 
-func (p *pipe) receiveEntry() command.Entry {
+func (p *pipe) receiveResult() *Result {
 	m := p.receive().Items
 	if p.err != nil {
-		return command.Entry{}
+		return nil
 	}
-	return command.Entry{Exists: m[0].Int != 0, Value: m[1].Bytes, Expires: m[2].Int, Now: m[3].Int, Written: m[4].Int != 0, Type: distrib.Type(m[5].Int)}
+	r := &Result{Reply: m[0], Written: p.entriesOf(m[1])}
+	for _, key := range m[2].Items {
+		r.Missing = append(r.Missing, key.Bytes)
+	}
+	return r
+}
+
+func entriesMessage(entries Entries) command.Reply {
+	list := command.Array()
+	for key, e := range entries {
+		list.Items = append(list.Items, command.Array(
+			command.Text(key), command.Bool(e.Exists), command.Bulk(e.Value), command.Int(e.Expires), command.Int(e.Now), command.Int(int64(e.Type)),
+		))
+	}
+	return list
+}
+
+// entriesOf decodes a message that p has received. No entry of the result has Written set.
+func (p *pipe) entriesOf(list command.Reply) Entries {
+	if p.err != nil {
+		return nil
+	}
+	entries := make(Entries, len(list.Items))
+	for _, item := range list.Items {
+		m := item.Items
+		entries[string(m[0].Bytes)] = &command.Entry{Exists: m[1].Int != 0, Value: m[2].Bytes, Expires: m[3].Int, Now: m[4].Int, Type: distrib.Type(m[5].Int)}
+	}
+	return entries
 }

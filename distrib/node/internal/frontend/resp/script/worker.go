@@ -44,7 +44,7 @@ func Serve() error {
 		if result := supervise(r, sliced); result == nil {
 			node.send(command.Int(sliceExceeded))
 		} else {
-			node.send(command.Int(int64(result.Reply.Size()+len(result.Entry.Value))), result.Reply, entryMessage(result.Entry))
+			node.sendResult(result)
 		}
 		if used, free := heapBytes(); used+free > idleMemory {
 			debug.FreeOSMemory()

@@ -1,15 +1,22 @@
-"""Uses and clears a cache of django-redis in database 1. The arguments are a host and a port."""
+"""Uses and clears Django's own cache and that of django-redis in database 1. The arguments are a host and a port."""
 import sys
 
-try:
-    import django_redis  # noqa: F401
-    from django.conf import settings
-except ImportError:
-    sys.exit(3)
+from django.conf import settings
+from django.core.cache import cache, caches
 
 location = f"redis://{sys.argv[1]}:{sys.argv[2]}/1"
-settings.configure(CACHES={"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": location}})
-from django.core.cache import cache
+settings.configure(CACHES={
+    "default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": location},
+    "builtin": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": location},
+})
+
+for backend in (caches["builtin"], cache):
+    values = {f"page{i}": i for i in range(200)}
+    backend.set_many(values, 600)
+    assert backend.get_many(values) == values
+    assert 0 < cache.ttl("page7") <= 600
+    backend.delete_many(values)
+    assert backend.get_many(values) == {}
 
 cache.set("user", {"name": "ada"}, 600)
 assert cache.get("user") == {"name": "ada"}

@@ -32,14 +32,12 @@ expect('b', $cache->tags(['people'])->get('bob'));
 $throttle = fn () => $redis->connection('cache')->throttle('api')->allow(2)->every(3600)->block(0)->then(fn () => true, fn () => false);
 expect([true, true, false], [$throttle(), $throttle(), $throttle()]);
 
+expect(true, $cache->putMany(['a' => 1, 'b' => 2], 600));
+expect(['a' => '1', 'b' => '2'], $cache->many(['a', 'b']));
+
+$funnel = fn ($inside) => $redis->connection('cache')->funnel('jobs')->limit(2)->block(0)->then($inside, fn () => 'full');
+expect('full', $funnel(fn () => $funnel(fn () => $funnel(fn () => 'third'))));
+expect('second', $funnel(fn () => $funnel(fn () => 'second')));
+
 expect(true, $cache->clear());
 expect(null, $cache->get('user'));
-
-// A transaction on several keys needs a setting. The error must say so.
-$error = '';
-try {
-    $cache->putMany(['a' => 1, 'b' => 2], 600);
-} catch (RedisException $e) {
-    $error = $e->getMessage();
-}
-expect(true, str_contains($error, '--resp-non-atomic-multi'));
