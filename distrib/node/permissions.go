@@ -58,6 +58,8 @@ var permissions = map[string]permission{
 	api.KV_Scan_FullMethodName:           perKey,
 	api.KV_Reserve_FullMethodName:        perKey,
 	api.KV_OpStatus_FullMethodName:       perKey,
+	api.KV_Txn_FullMethodName:            perKey,
+	api.KV_TxnStatus_FullMethodName:      perKey,
 	api.KV_Session_FullMethodName:        perKey,
 	api.KV_Watch_FullMethodName:          perKey,
 

@@ -288,12 +288,16 @@ func keyOperations(t *testing.T, c *tlsCluster, as *certs.Security, ns string) (
 		}
 		return codes.Unknown
 	}
+	read := []*api.TxnItem{{Key: []byte("a")}, {Key: []byte("b")}}
+	write := []*api.TxnItem{read[0], {Key: []byte("b"), Write: &api.TxnItem_Delete{Delete: true}}}
 	reads = map[string]codes.Code{
-		"get":         code(kv.Get(ctx, get)),
-		"batch get":   first(kv.BatchGet(ctx, &api.BatchGetRequest{Gets: []*api.GetRequest{get}})),
-		"session get": inSession(session.Get(ctx, key, client.GetOptions{})),
-		"scan":        inSession(nil, session.Scan(ctx, client.ScanOptions{}, func(*client.Item) error { return nil })),
-		"watch":       watchCode(t, kv, &api.WatchRequest{Id: 1, Namespace: ns, Key: key, Tag: 1}),
+		"read txn":         code(kv.Txn(ctx, &api.TxnRequest{Namespace: ns, Items: read})),
+		"session read txn": inSession(session.Txn(ctx, []client.TxnItem{{Key: key}}, client.TxnOptions{})),
+		"get":              code(kv.Get(ctx, get)),
+		"batch get":        first(kv.BatchGet(ctx, &api.BatchGetRequest{Gets: []*api.GetRequest{get}})),
+		"session get":      inSession(session.Get(ctx, key, client.GetOptions{})),
+		"scan":             inSession(nil, session.Scan(ctx, client.ScanOptions{}, func(*client.Item) error { return nil })),
+		"watch":            watchCode(t, kv, &api.WatchRequest{Id: 1, Namespace: ns, Key: key, Tag: 1}),
 	}
 	writes = map[string]codes.Code{
 		"put":    code(kv.Put(ctx, put)),
@@ -307,6 +311,12 @@ func keyOperations(t *testing.T, c *tlsCluster, as *certs.Security, ns string) (
 		"reserve":     code(kv.Reserve(ctx, &api.ReserveRequest{Namespace: ns, Key: key, Delete: true})),
 		"batch put":   first(kv.BatchPut(ctx, &api.BatchPutRequest{Puts: []*api.PutRequest{put}})),
 		"session put": inSession(session.Put(ctx, key, key, client.PutOptions{})),
+
+		"txn":         code(kv.Txn(ctx, &api.TxnRequest{Namespace: ns, Items: write})),
+		"keep keys":   code(kv.Txn(ctx, &api.TxnRequest{Namespace: ns, Items: read, KeepKeys: true})),
+		"turn":        code(kv.Txn(ctx, &api.TxnRequest{Namespace: ns, Items: read, Turn: 1})),
+		"txn status":  code(kv.TxnStatus(ctx, &api.TxnRequest{Namespace: ns, Items: write, OpId: []byte("0123456789abcdef"), Since: 1})),
+		"session txn": inSession(session.Txn(ctx, []client.TxnItem{{Key: key, Value: key}}, client.TxnOptions{})),
 	}
 	return reads, writes
 }
