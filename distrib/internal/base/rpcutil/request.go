@@ -5,7 +5,6 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -18,6 +17,9 @@ const (
 	fieldTxnStatus protowire.Number = 12 // SessionRequest.txn_status
 	fieldItems     protowire.Number = 2  // TxnRequest.items
 )
+
+// maxTxnItems is one more than distrib.MaxTxnKeys, so that the service still sees the excess.
+const maxTxnItems = 257
 
 // isOp reports whether a field of api.SessionRequest belongs to its oneof.
 func isOp(number protowire.Number) bool {
@@ -95,7 +97,9 @@ func visitShallow(request []byte, visit func([]byte) error) error {
 		case fieldBatch:
 			kept = nil
 		case fieldTxn, fieldTxnStatus:
-			kept = limitItems(f.body, &items)
+			if kept, err = limitItems(f.body, &items); err != nil {
+				return err
+			}
 		}
 		if len(kept) < len(f.body) {
 			shallow = append(shallow, request[copied:offset]...)
@@ -110,21 +114,21 @@ func visitShallow(request []byte, visit func([]byte) error) error {
 	return visit(request)
 }
 
-// limitItems returns the part of an encoded api.TxnRequest that ends with at most one item too many.
-// items counts the items of all parts of a request, because protobuf merges them.
-func limitItems(txn []byte, items *int) []byte {
+// limitItems cuts off an encoded api.TxnRequest after maxTxnItems items. items counts the items of
+// all parts of a request, because protobuf merges them.
+func limitItems(txn []byte, items *int) ([]byte, error) {
 	end := 0
 	for f, err := range fields(txn) {
-		if err != nil { // the decoder stops there too
-			break
+		if err != nil { // the generated decoder may accept the field, and decode all later items
+			return nil, err
 		}
 		if f.number == fieldItems {
 			*items++
 		}
-		if *items > distrib.MaxTxnKeys+1 {
-			return txn[:end]
+		if *items > maxTxnItems {
+			return txn[:end], nil
 		}
 		end += len(f.raw)
 	}
-	return txn
+	return txn, nil
 }

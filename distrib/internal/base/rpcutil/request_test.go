@@ -100,3 +100,21 @@ func TestDeepNestingIsNotDecoded(t *testing.T) {
 	_, err := Measure(message, new(api.SessionRequest).ProtoReflect().Descriptor())
 	require.ErrorContains(t, err, "levels deep")
 }
+
+// TestEachRequestLimitsItems checks that a transaction keeps just enough items to be rejected, even
+// if they are spread over several fields that protobuf merges.
+func TestEachRequestLimitsItems(t *testing.T) {
+	field := func(number protowire.Number, body []byte) []byte {
+		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), body)
+	}
+	for _, op := range []protowire.Number{fieldTxn, fieldTxnStatus} {
+		for _, c := range []struct{ parts, items, want int }{{1, 256, 256}, {1, 257, 257}, {1, 100_000, 257}, {1000, 100, 257}} {
+			request := slices.Repeat(field(op, slices.Repeat(field(fieldItems, nil), c.items)), c.parts)
+			for _, message := range [][]byte{request, field(fieldBatch, field(fieldRequests, request))} {
+				q := new(api.SessionRequest)
+				require.NoError(t, EachRequest(message, q.UnmarshalVT))
+				require.Equal(t, c.want, len(q.GetTxn().GetItems())+len(q.GetTxnStatus().GetItems()), c)
+			}
+		}
+	}
+}
