@@ -136,8 +136,8 @@ type Error struct {
 	// OpID may be zero if the outcome is Failed.
 	OpID  distrib.OpID
 	Since distrib.Timestamp
-	// Items are the items of a transaction whose outcome is Unknown. Pass them, with OpID and Since,
-	// to Client.Txn or Client.TxnStatus.
+	// Items are the items of a transaction whose outcome is Unknown. Pass them, with OpID and
+	// Since, to Client.Txn or Client.TxnStatus.
 	Items []TxnItem
 
 	timedOutInQueue bool // see operation.timedOutInQueue

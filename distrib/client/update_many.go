@@ -48,6 +48,9 @@ func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*I
 	o.keepKeys = true
 	for items := reads; ; {
 		r, err := c.txnDespiteContention(ctx, items, o)
+		if errors.Is(err, ErrInvalid) { // change has returned an invalid write
+			c.giveUpTurn(ctx, reads, o.turn)
+		}
 		if err != nil {
 			return fmt.Errorf("update: %w", err)
 		}
@@ -56,13 +59,17 @@ func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*I
 		}
 		o.turn = cmp.Or(r.turn, o.turn) // an earlier turn still gives the update its place in the queue
 		items, err = nextAttempt(reads, r, change)
-		if err == nil && len(items) > 0 {
-			continue
+		if len(items) == 0 {
+			c.giveUpTurn(ctx, reads, r.turn)
+			return err
 		}
-		if r.turn != 0 {
-			_, _ = c.Txn(ctx, reads, TxnOptions{turn: r.turn}) // if this fails, the turn ends by itself
-		}
-		return err
+	}
+}
+
+// giveUpTurn releases the keys that the cluster holds for a turn, unless turn is 0.
+func (c *Client) giveUpTurn(ctx context.Context, reads []TxnItem, turn uint64) {
+	if turn != 0 {
+		_, _ = c.Txn(ctx, reads, TxnOptions{turn: turn}) // if this fails, the turn ends by itself
 	}
 }
 

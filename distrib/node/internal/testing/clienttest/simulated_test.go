@@ -90,6 +90,7 @@ type simulatedNode struct {
 	handler  *handlertest.Node
 	service  *service.Server
 	runtime  *coordinator.Runtime
+	topology *core.Topology
 	listener *bufconn.Listener
 	disk     simulatedDisk
 
@@ -153,6 +154,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	n.handler = h
 	n.service = kv
 	n.runtime = rt
+	n.topology = node.topology
 	server := grpc.NewServer(append(service.ServerOptions(), options...)...)
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)
