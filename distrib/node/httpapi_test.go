@@ -159,7 +159,7 @@ func TestHTTPAPI(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, httpClient){
 		"keys": testHTTPKeys, "conditions": testHTTPConditions, "contention": testHTTPContention, "retries": testHTTPRetries,
 		"siblings": testHTTPSiblings, "expiry": testHTTPExpiry, "batches": testHTTPBatches, "listing": testHTTPListing,
-		"lost races": testHTTPLostRaces, "old IDs": testHTTPOldIDs,
+		"lost races": testHTTPLostRaces, "old IDs": testHTTPOldIDs, "transactions": testHTTPTransactions,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, newHTTPClient(t, cluster.nodes["n1"], nil)) })
 	}

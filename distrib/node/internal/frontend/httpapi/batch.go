@@ -38,9 +38,10 @@ func sendResults[Request interface{ GetKey() []byte }](
 	})
 }
 
-// readBatch decodes a JSON array, and converts each item into a request. A decoded item can be a
-// hundred times larger than its text, so it decodes them one by one and stops at the limit.
-func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, error)) (requests []Request, err error) {
+// readItems decodes a JSON array, and converts each item into a request. A decoded item can be a
+// hundred times larger than its text, so it decodes them one by one and stops at the limit. name
+// describes the array in errors.
+func readItems[Item, Request any](x *requestState, name string, limit int, convert func(Item) (Request, error)) (requests []Request, err error) {
 	body, err := x.readBody(api.MaxRequestBytes)
 	if err != nil {
 		return nil, err
@@ -51,8 +52,8 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 		return nil, Invalid(`the body must be a JSON array of objects, such as [{"key": "a"}]`)
 	}
 	for d.More() {
-		if len(requests) == api.MaxBatchKeys {
-			return nil, Invalid("the batch exceeds the limit of %d items", api.MaxBatchKeys)
+		if len(requests) == limit {
+			return nil, Invalid("the %s exceeds the limit of %d items", name, limit)
 		}
 		var item Item
 		var request Request
@@ -60,7 +61,7 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 			request, err = convert(item)
 		}
 		if err != nil {
-			return nil, Invalid("item %d of the batch: %.200s", len(requests), err)
+			return nil, Invalid("item %d of the %s: %.200s", len(requests), name, err)
 		}
 		requests = append(requests, request)
 	}
@@ -72,7 +73,7 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 }
 
 func (x *requestState) batchGet() error {
-	gets, err := readBatch(x, func(item jsonKey) (*api.GetRequest, error) {
+	gets, err := readItems(x, "batch", api.MaxBatchKeys, func(item jsonKey) (*api.GetRequest, error) {
 		key, err := decodeBytes("key", item.Key, item.KeyBase64)
 		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level}, err
 	})
@@ -149,7 +150,7 @@ func parseField[T any](name string, text *string, parse func(string) (T, error),
 }
 
 func (x *requestState) batchPut() error {
-	puts, err := readBatch(x, x.putRequest)
+	puts, err := readItems(x, "batch", api.MaxBatchKeys, x.putRequest)
 	if err != nil {
 		return err
 	}

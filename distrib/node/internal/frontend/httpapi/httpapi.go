@@ -72,6 +72,8 @@ var routes = []route{
 	{http.MethodGet, "/v1/kv", append(listParameters, readParameters...), nil, (*requestState).list},
 	{http.MethodPost, "/v1/batch/get", append([]string{"accept_collections"}, readParameters...), nil, (*requestState).batchGet},
 	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*requestState).batchPut},
+	{http.MethodPost, "/v1/txn", []string{"namespace", "timeout", "accept_collections"}, []string{"Idempotency-Key"}, (*requestState).txn},
+	{http.MethodPost, "/v1/txn/status", []string{"namespace", "timeout"}, []string{"Idempotency-Key"}, (*requestState).txnStatus},
 	{http.MethodGet, DocumentPath, nil, nil, (*requestState).document},
 }
 

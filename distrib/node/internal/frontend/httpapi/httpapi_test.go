@@ -64,6 +64,14 @@ func (*stubKV) BatchPut(context.Context, *api.BatchPutRequest) (*api.BatchPutRes
 	return &api.BatchPutResponse{}, nil
 }
 
+func (*stubKV) Txn(context.Context, *api.TxnRequest) (*api.TxnResponse, error) {
+	return &api.TxnResponse{}, nil
+}
+
+func (*stubKV) TxnStatus(context.Context, *api.TxnRequest) (*api.OpStatusResponse, error) {
+	return &api.OpStatusResponse{}, nil
+}
+
 func (*stubKV) Scan(*api.ScanRequest, grpc.ServerStreamingServer[api.ScanResponse]) error { return nil }
 
 type fixture struct {
@@ -161,6 +169,13 @@ var malformedRequests = []struct {
 	{"POST", "/v1/batch/put", "", `[{"key": "a"}]`, 400, "exactly one of value"},
 	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "tll": "1s"}]`, 400, "unknown field"},
 	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "ttl": ""}]`, 400, "item 0 of the batch: ttl"},
+	{"POST", "/v1/txn?consistency=one", "", `[{"key": "a"}]`, 400, "unknown parameter"},
+	{"POST", "/v1/txn", "If-Match: *", `[{"key": "a"}]`, 400, "does not support"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "value": "", "delete": true}]`, 400, "either a value or delete"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "if_value": "", "if_exists": false}]`, 400, "at most one of"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "if_context": ""}]`, 400, "item 0 of the transaction: if_context"},
+	{"POST", "/v1/txn", "", "[" + strings.Repeat(`{"key": "a"},`, distrib.MaxTxnKeys) + "not JSON", 400, "limit of 256 items"},
+	{"POST", "/v1/txn/status", "", `[{"key": "a", "delete": true}]`, 400, "Idempotency-Key is missing"},
 }
 
 func setHeader(r *http.Request, header string) {

@@ -263,6 +263,60 @@ paths:
         "413": {$ref: "#/components/responses/TooLarge"}
         "429": {$ref: "#/components/responses/Overloaded"}
         "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/txn:
+    post:
+      operationId: txn
+      summary: Read or write several keys atomically
+      description: Applies all writes if all conditions hold. Without writes, it reads all keys at one moment.
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/timeout"
+        - $ref: "#/components/parameters/accept_collections"
+        - $ref: "#/components/parameters/Idempotency-Key"
+      requestBody: {$ref: "#/components/requestBodies/Txn"}
+      responses:
+        "200":
+          description: All conditions held, and the writes were applied.
+          content: {application/json: {schema: {$ref: "#/components/schemas/TxnResults"}}}
+        "412":
+          description: A condition does not hold, and nothing was written.
+          content: {application/json: {schema: {$ref: "#/components/schemas/TxnResults"}}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "409": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "424": {$ref: "#/components/responses/UnknownOutcome"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/txn/status:
+    post:
+      operationId: txnStatus
+      summary: Find out whether a transaction was applied, and abort it if not
+      description: Takes the transaction's body and its Idempotency-Key. An error says nothing about the transaction.
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/timeout"
+        - $ref: "#/components/parameters/Idempotency-Key"
+      requestBody: {$ref: "#/components/requestBodies/Txn"}
+      responses:
+        "200":
+          description: The status. HISTORY_EXPIRED means that the keys no longer remember the ID.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [status]
+                properties: {status: {type: string, enum: [COMMITTED, ABORTED, HISTORY_EXPIRED]}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "409": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
   /v1/openapi.json:
     get:
       operationId: getOpenAPI
@@ -339,6 +393,12 @@ components:
         the ID of an applied one gets ID_REUSED. A time in the ID that is over 2 seconds ahead is an
         error. A request that arrives over 10 seconds after that time can get HISTORY_EXPIRED.
       schema: {type: string}
+  requestBodies:
+    Txn:
+      required: true
+      content:
+        application/json:
+          schema: {type: array, minItems: 1, maxItems: 256, items: {$ref: "#/components/schemas/TxnItem"}}
   headers:
     ETag:
       description: Identifies the write that stored the value, or a set of siblings.
@@ -382,13 +442,13 @@ components:
       description: The body did not arrive in time.
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     Conflict:
-      description: The key's state prevents the operation.
+      description: The key's state or the cluster's version prevents the operation.
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     Mismatch:
       description: If-Match or If-None-Match does not hold.
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     TooLarge:
-      description: The body exceeds 10 MiB for a value, or 32 MiB for a batch.
+      description: The body exceeds 10 MiB for a value, or 32 MiB for a batch or a transaction.
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     UnknownOutcome:
       description: >-
@@ -542,3 +602,41 @@ components:
             oneOf:
               - $ref: "#/components/schemas/Written"
               - $ref: "#/components/schemas/FailedItem"
+    TxnItem:
+      type: object
+      description: A key with at most one condition, and at most one of a value and delete.
+      additionalProperties: false
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        if_value: {$ref: "#/components/schemas/Text"}
+        if_value_base64: {$ref: "#/components/schemas/Base64"}
+        if_context: {type: string, description: The key is unchanged since the read that returned this context.}
+        if_exists: {type: boolean, description: Whether the key must have a value or none.}
+        value: {$ref: "#/components/schemas/Text"}
+        value_base64: {$ref: "#/components/schemas/Base64"}
+        ttl: {$ref: "#/components/schemas/Duration"}
+        delete: {type: boolean}
+    TxnResult:
+      type: object
+      description: It has the key's contents only if nothing was written. After a retry, the version may be 0.
+      additionalProperties: false
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        mismatch: {type: boolean, description: The item's condition does not hold.}
+        version: {$ref: "#/components/schemas/Version"}
+        etag: {type: string}
+        context: {type: string}
+        siblings: {type: array, items: {$ref: "#/components/schemas/Sibling"}}
+        error: {$ref: "#/components/schemas/Error"}
+    TxnResults:
+      type: object
+      description: With the status 412, it also has the fields of an error.
+      additionalProperties: false
+      required: [results]
+      properties:
+        reason: {type: string, enum: [MISMATCH]}
+        outcome: {type: string, enum: [FAILED]}
+        message: {type: string}
+        results: {type: array, items: {$ref: "#/components/schemas/TxnResult"}}
