@@ -85,7 +85,7 @@ func fakeResponse(r *api.SessionRequest) *api.SessionResponse {
 	if r.GetReserve() != nil {
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Reserve{Reserve: &api.ReserveResponse{Ticket: []byte("ticket")}}}
 	}
-	if r.GetOpStatus() != nil {
+	if r.GetOpStatus() != nil || r.GetTxnStatus() != nil {
 		f := &api.Failure{
 			Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED,
 			Message: "op-status: too few replicas answered; outcome FAILED",

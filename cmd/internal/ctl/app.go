@@ -141,7 +141,7 @@ func (a *app) rootCommand() *cobra.Command {
 	root.AddCommand(a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
 	keyCommands := []*cobra.Command{
 		a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineLoadCommand(),
-		a.onlineScanCommand(), a.watchCommand(), a.whereCommand(), a.resolveCommand(), a.counterCommand(),
+		a.onlineScanCommand(), a.watchCommand(), a.whereCommand(), a.resolveCommand(), a.counterCommand(), a.txnCommand(),
 	}
 	for _, cmd := range keyCommands {
 		cmd.PersistentPreRun = func(*cobra.Command, []string) { a.conn.onKeys = true }

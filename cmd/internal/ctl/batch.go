@@ -15,7 +15,8 @@ import (
 func (a *app) batchCommand() *cobra.Command {
 	batch := a.group("batch", "read or write several keys in a cluster",
 		`A batch is not atomic: each key succeeds or fails independently. The exit code is the
-highest of the keys' exit codes. For batch get, a key that is not found counts as 1.`)
+highest of the keys' exit codes. For batch get, a key that is not found counts as 1.
+kvctl txn reads or writes several keys atomically.`)
 	batch.AddCommand(a.batchGetCommand(), a.batchPutCommand())
 	return batch
 }

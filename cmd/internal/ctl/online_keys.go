@@ -384,7 +384,8 @@ func (a *app) resolveCommand() *cobra.Command {
   HISTORY_EXPIRED  the key no longer remembers writes that are so old (exit code 4)
 
 If the write has not been applied yet, resolve aborts it. An eventually consistent write
-has no status. Repeat such a write with the --ticket that its error shows.`, 1,
+has no status. Repeat such a write with the --ticket that its error shows. For a
+transaction, use kvctl txn --resolve.`, 1,
 		func(ctx context.Context, args []string) error {
 			key, err := a.parseKey(args[0])
 			if err != nil {
@@ -396,31 +397,37 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 			}
 			return a.withClient(ctx, func(c *client.Client) error {
 				status, err := c.OpStatus(ctx, key, id, since)
-				if err != nil {
-					return statusStillUnknown(err)
-				}
-				err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), formatOp(id), status.String()})
-				switch {
-				case err != nil || status == client.Committed:
-					return err
-				case status == client.Aborted:
-					return &statusError{
-						code:       exitNotFound,
-						err:        fmt.Errorf("resolve %q: the write was not applied and never will be", key),
-						suggestion: newOperationSuggestion,
-					}
-				}
-				return &statusError{
-					code:       exitUnknown,
-					err:        fmt.Errorf("resolve %q: cannot tell whether the write was applied: the key no longer remembers writes that are so old", key),
-					suggestion: "kvctl get " + a.keyArgs(args[0]),
-				}
+				return a.printStatus(key, args[0], id, status, err)
 			})
 		})
 	a.hexFlag(cmd.Flags())
 	op.bind(cmd, "operation ID from the error message of the write")
 	requireFlag(cmd, "op")
 	return cmd
+}
+
+// printStatus prints the result of a status query, whose error is err. It returns an error unless
+// the write was applied. arg is the key as it appeared on the command line.
+func (a *app) printStatus(key []byte, arg string, id distrib.OpID, status client.OpStatus, err error) error {
+	if err != nil {
+		return statusStillUnknown(err)
+	}
+	err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), formatOp(id), status.String()})
+	switch {
+	case err != nil || status == client.Committed:
+		return err
+	case status == client.Aborted:
+		return &statusError{
+			code:       exitNotFound,
+			err:        fmt.Errorf("resolve %q: the write was not applied and never will be", key),
+			suggestion: newOperationSuggestion,
+		}
+	}
+	return &statusError{
+		code:       exitUnknown,
+		err:        fmt.Errorf("resolve %q: cannot tell whether the write was applied: the key no longer remembers writes that are so old", key),
+		suggestion: "kvctl get " + a.keyArgs(arg),
+	}
 }
 
 // statusStillUnknown converts the error of a status query. The outcome in that error is the

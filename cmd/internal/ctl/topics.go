@@ -100,6 +100,8 @@ The main results of the other commands have these fields:
   del --prefix        op, deleted (a count)
   cas                 op, key, ok, mismatch (the reason if not ok), version,
                       current (an item), op_id
+  txn                 op, ok, op_id, items (each with key, mismatch, version and, if
+                      nothing was written, current)
   load                op, file, pairs, bytes, expired (a count), seconds
   scan --count        count
   counter get         key, total
