@@ -99,7 +99,8 @@ guarantees and lists the targets.`,
 	f.Float64Var(&cfg.Compressible, "compressible", cfg.Compressible, "compression ratio of the values; 1 is incompressible")
 	f.StringVar(&phases, "phases", "put,get", "phases to run in order: put, plain-put (no causal context), "+
 		"shared-put (no context, and all clients write all keys), "+
-		"get, cas (all clients increment one key; needs --consistency linearizable); "+
+		"get, cas (all clients increment one key; needs --consistency linearizable), "+
+		"txn (uncontended transactions that write two keys; needs it too); "+
 		"with --scenario mission, some of "+strings.Join(cluster.ScenarioSteps("mission"), ", ")+
 		"; with --scenario upkeep, some of "+strings.Join(cluster.ScenarioSteps("upkeep"), ", "))
 	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")

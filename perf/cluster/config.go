@@ -100,10 +100,12 @@ func (c Config) validate() error {
 	case c.Rounds < 1 || c.Rounds > 100:
 		return cli.Usagef("--runs %d: want 1 to 100", c.Rounds)
 	case len(c.Mixes) == 0:
-		return cli.Usagef("--phases is empty: want one or more of put, plain-put, shared-put, get, cas")
-	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.CAS }) &&
+		return cli.Usagef("--phases is empty: want one or more of put, plain-put, shared-put, get, cas, txn")
+	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.CAS || m.Txn }) &&
 		(c.Consistency != linearizable || slices.ContainsFunc(c.Peers, func(p string) bool { return p != loadgen.Etcd })):
-		return cli.Usagef("--phases cas requires --consistency %s and supports only --peer %s", linearizable, loadgen.Etcd)
+		return cli.Usagef("--phases cas and txn require --consistency %s and support only --peer %s", linearizable, loadgen.Etcd)
+	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.Txn }) && c.Keys < 2*int64(c.Clients):
+		return cli.Usagef("--keys %d: the phase txn needs two keys for each of the %d clients", c.Keys, c.Clients)
 	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.Plain }) && len(c.Peers) > 0:
 		return cli.Usagef("--phases plain-put and shared-put apply only to Cambium and cannot be combined with --peer")
 	case slices.ContainsFunc(c.Mixes, func(m Mix) bool { return m.Shared }) && len(c.Chaos) > 0:
@@ -161,8 +163,10 @@ func ParsePhases(s string) (all []Mix, err error) {
 			all = append(all, Mix{Name: "get", Puts: 0})
 		case "cas":
 			all = append(all, Mix{Name: "cas", CAS: true})
+		case "txn":
+			all = append(all, Mix{Name: "txn", Txn: true})
 		default:
-			return nil, cli.Usagef("--phases %q: unknown phase %q: want put, plain-put, shared-put, get or cas", s, word)
+			return nil, cli.Usagef("--phases %q: unknown phase %q: want put, plain-put, shared-put, get, cas or txn", s, word)
 		}
 	}
 	return all, nil

@@ -100,6 +100,17 @@ func (e *etcd) Update(ctx context.Context, number int, key []byte, change func(o
 	}
 }
 
+// PutPair implements loadgen.Transactor.
+func (e *etcd) PutPair(ctx context.Context, keys, values [2][]byte) error {
+	ctx, cancel := context.WithTimeout(ctx, e.timeout)
+	defer cancel()
+	_, err := e.client.Txn(ctx).Then(clientv3.OpPut(string(keys[0]), string(values[0])), clientv3.OpPut(string(keys[1]), string(values[1]))).Commit()
+	if err != nil {
+		return etcdError(err, true)
+	}
+	return nil
+}
+
 func keyStateOf(list []*mvccpb.KeyValue) *keyState {
 	if len(list) == 0 {
 		return &keyState{}

@@ -87,6 +87,12 @@ func (c *cambiumTarget) put(ctx context.Context, k *keyState, key, value, causal
 	return put.Siblings, nil
 }
 
+// PutPair implements Transactor.
+func (c *cambiumTarget) PutPair(ctx context.Context, keys, values [2][]byte) error {
+	_, err := c.client.Txn(ctx, []client.TxnItem{{Key: keys[0], Value: values[0]}, {Key: keys[1], Value: values[1]}}, client.TxnOptions{})
+	return opError(err)
+}
+
 // Update implements Updater.
 func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change func(old []byte) []byte) (tries int, err error) {
 	_, err = c.client.Update(ctx, key, func(siblings []distrib.Sibling) ([]byte, error) {

@@ -67,6 +67,8 @@ type Mix struct {
 	// CAS makes all clients increment one shared counter by compare-and-swap instead. Each
 	// increment counts as one operation.
 	CAS bool `json:"swaps,omitempty"`
+	// Txn makes each operation a transaction that writes two of the client's own keys instead.
+	Txn bool `json:"transactions,omitempty"`
 	// Plain makes the puts carry no causal context, if the target is an Overwriter.
 	Plain bool `json:"plain,omitempty"`
 	// Shared lets every client put every key. It needs Plain and an Overwriter. The versions are
@@ -88,7 +90,7 @@ type Step struct {
 	Profile  string        `json:"profile,omitempty"`  // file for a CPU profile of the load generator
 	Continue bool          `json:"more,omitempty"`     // include this step's results in those of the next step
 	// Pooled gives an open loop as many clients as its schedule needs, instead of Job.Clients. It
-	// does not support Mix.CAS, Mix.Shared and Mix.Hot.
+	// does not support Mix.CAS, Mix.Txn, Mix.Shared and Mix.Hot.
 	Pooled bool `json:"pooled,omitempty"`
 	// If Keys is not 0, a fill or a pool uses only the keys with lower indexes. If Stride is not 0,
 	// a fill uses only the indexes that are its multiples.

@@ -34,6 +34,13 @@ type Updater interface {
 	Update(ctx context.Context, client int, key []byte, change func(old []byte) []byte) (tries int, err error)
 }
 
+// Transactor is a Target that supports transactions.
+type Transactor interface {
+	Target
+	// PutPair writes two keys atomically. Errors are as for Put.
+	PutPair(ctx context.Context, keys, values [2][]byte) error
+}
+
 // Overwriter is a Target whose Put passes a causal context, and that can also write without one.
 type Overwriter interface {
 	Target

@@ -1,6 +1,7 @@
 package loadgen
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -89,6 +90,10 @@ func (w *worker) load(ctx context.Context) error {
 		switch {
 		case w.step.Mix.CAS:
 			w.doIncrement(ctx, from)
+		case w.step.Mix.Txn:
+			first := w.rng.Int64N(numKeys)
+			second := (first + 1 + w.rng.Int64N(numKeys-1)) % numKeys
+			w.doPutPair(ctx, [2]int64{first*clients + w.id, second*clients + w.id}, from)
 		case w.isHot() && w.rng.IntN(100) < w.step.Mix.Puts:
 			w.put(ctx, hotIndex, 0, from)
 		case w.isHot():
@@ -195,6 +200,32 @@ func (w *worker) put(ctx context.Context, index int64, version uint64, from time
 	}
 	w.recordSuccess(now)
 	return true
+}
+
+// doPutPair writes the next versions of two keys in one transaction.
+func (w *worker) doPutPair(ctx context.Context, indexes [2]int64, from time.Time) {
+	target, ok := w.gen.target.(Transactor)
+	if !ok {
+		w.recordFailure(ctx, from, false, fmt.Errorf("%s does not support transactions", w.gen.job.Engine))
+		return
+	}
+	var keys, values [2][]byte
+	for i, index := range indexes {
+		w.gen.issued[index] = max(w.gen.issued[index], w.gen.job.BaseVersion) + 1
+		w.gen.values.Fill(w.value, index, w.gen.issued[index])
+		keys[i], values[i] = bytes.Clone(w.keyFor(index)), bytes.Clone(w.value)
+	}
+	if err := target.PutPair(ctx, keys, values); err != nil {
+		w.recordFailure(ctx, from, true, err)
+		return
+	}
+	now := time.Now()
+	for _, index := range indexes {
+		w.gen.acked[index].Store(w.gen.issued[index])
+	}
+	w.latencies.record(putSucceeded, from, now)
+	w.ok++
+	w.recordSuccess(now)
 }
 
 // doIncrement increments the shared counter, which is the version stored in its key.
