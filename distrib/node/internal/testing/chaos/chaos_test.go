@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9/logging"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -23,16 +24,17 @@ func TestMain(m *testing.M) {
 		return
 	}
 	_ = os.Unsetenv("GOGC") // make test raises it, but the nodes must run with the default
+	logging.Disable()       // go-redis logs every attempt to connect to a killed node
 	goleak.VerifyTestMain(m)
 }
 
 // TestChaos is a brief version of the soak step rules. It injects one fault of each basic kind
 // and kills all nodes once. In short mode it only kills and restarts one node. Half of its clients
-// are linearizable.
+// are linearizable, and two more run transactions.
 func TestChaos(t *testing.T) {
 	o := quickOptions(t, 3, 40, 1)
 	o.Clients = testenv.Size(2, 3)
-	o.Linear = o.Clients
+	o.Linear, o.Transfers = o.Clients, true
 	kinds := slices.Concat(BasicKinds, []Kind{KillAll})
 	faults := Plan(1, 3, kinds, time.Hour)[:len(kinds)]
 	if testing.Short() {
@@ -41,6 +43,7 @@ func TestChaos(t *testing.T) {
 	r, err := Run(t.Context(), o, faults)
 	requireCorrect(t, r, err)
 	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
+	require.NotZero(t, r.Transfers)
 }
 
 // TestDisks is a brief version of the soak steps wipe and linear-wipe. It erases one directory and

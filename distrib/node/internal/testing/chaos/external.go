@@ -70,11 +70,19 @@ func StartWorkload(ctx context.Context, o Options, e External) (*Workload, error
 }
 
 // WaitForProgress waits until the cluster has acknowledged that many more eventual writes and has
-// granted that many more locks.
+// granted that many more locks. With Options.Transfers it also waits for a transfer, if the cluster
+// supports transactions.
 func (w *Workload) WaitForProgress(ctx context.Context, writes, locks int64) error {
 	l := w.run.load
 	writes, locks = writes+l.writes.Load(), locks+l.locks.Load()
-	return w.run.waitFor(ctx, func(context.Context) (missing []string) {
+	var transfers func(context.Context) []string
+	if l.bank != nil {
+		transfers = l.bank.progress(1)
+	}
+	return w.run.waitFor(ctx, func(ctx context.Context) (missing []string) {
+		if transfers != nil && !l.txnStore.unsupported.Load() {
+			missing = transfers(ctx)
+		}
 		if n := writes - l.writes.Load(); n > 0 {
 			missing = append(missing, fmt.Sprintf("waiting for %d more acknowledged writes", n))
 		}

@@ -27,6 +27,8 @@ type load struct {
 	eventual []*eventualClient
 	keys     []string // keys of the eventual clients
 	linear   []*linearClient
+	bank     *bank // nil without Options.Transfers
+	txnStore *grpcStore
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 
@@ -103,6 +105,9 @@ func startLoad(ctx context.Context, o Options, connect client.Options) (*load, e
 	}
 	for _, c := range l.linear {
 		l.wg.Go(func() { c.run(ctx) })
+	}
+	if o.Transfers {
+		l.startTransfers(ctx, o)
 	}
 	return l, nil
 }

@@ -30,6 +30,7 @@ type Report struct {
 	Overwrites      int            // acknowledged eventual puts and deletes without a context
 	QuorumReads     int            // successful QUORUM gets by the linearizable clients
 	Locks           int            // locks granted
+	Transfers       int            // transactions that are known to be applied
 	Fallbacks       int            // successful operations that counted a fallback
 	Counter         *CounterResult // set only by RunCounter
 	Violations      []check.Violation
@@ -216,6 +217,9 @@ func (r *Report) Summary() string {
 	if r.Steps > 0 {
 		fmt.Fprintf(&b, "%d linearizable clients: checked %d operations on %d keys, including %d QUORUM gets and %d granted locks\n",
 			r.Linear, r.Steps, r.Keys, r.QuorumReads, r.Locks)
+	}
+	if r.Transfers > 0 {
+		fmt.Fprintf(&b, "checked the balances after %d transfers\n", r.Transfers)
 	}
 	if c := r.Counter; c != nil {
 		fmt.Fprintf(&b, "%d clients incremented one key %d times each in %.0f s: final value %d; "+

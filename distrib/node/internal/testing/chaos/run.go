@@ -23,6 +23,7 @@ type Options struct {
 	Seed        uint64        // seeds the clients' operations and the clock offsets
 	Clients     int           // number of eventual clients; the default is 6
 	Linear      int           // number of linearizable clients
+	Transfers   bool          // adds clients that run transactions whenever the cluster supports them
 	Keys        int           // number of keys of the eventual clients; the default is 40
 	KeyPrefix   string        // separates the keys of several loads on one cluster
 	ValueBytes  int           // minimum value size, to which up to 255 is added; the default is 100
@@ -129,7 +130,7 @@ func (r *run) verify(ctx context.Context) error {
 	for _, key := range r.load.keys {
 		w.finalRead(key, w.getEventual)
 	}
-	if err := r.verifyLinear(ctx); err != nil {
+	if err := errors.Join(r.verifyTransfers(), r.verifyLinear(ctx)); err != nil {
 		return err
 	}
 	r.report.measure(r.load)

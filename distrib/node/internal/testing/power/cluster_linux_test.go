@@ -65,7 +65,7 @@ func (c *cluster) connect(ctx context.Context, t *testing.T) {
 	t.Cleanup(c.client.Close)
 	if c.workload == nil {
 		require.NoError(t, c.WaitHealthy(ctx))
-		options := chaos.Options{Dir: c.t.ArtifactDir(), Seed: *seed, Clients: 2, Linear: 3, ThinkTime: 20 * time.Millisecond}
+		options := chaos.Options{Dir: c.t.ArtifactDir(), Seed: *seed, Clients: 2, Linear: 3, Transfers: true, ThinkTime: 20 * time.Millisecond}
 		c.workload, err = chaos.StartWorkload(c.t.Context(), options, c.External)
 		require.NoError(t, err)
 		c.t.Cleanup(c.workload.Close)
