@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
+	"github.com/cambiumdb/cambium/internal/base/vfs"
 )
 
 // Config configures a node. Name and Dir are required. The zero value of every other field selects
@@ -173,6 +174,9 @@ type Config struct {
 	allowFaults bool              // serve the fault injection service
 	clockOffset time.Duration     // added to the wall clock
 	origins     map[string]string // source of each setting that was given, by key
+
+	// wrapReserveFS, if not nil, lets a test report a full disk.
+	wrapReserveFS func(vfs.FS) vfs.FS
 
 	// security holds the certificates that resolve loaded from TLS. It is nil without TLS.
 	security *certs.Security

@@ -115,6 +115,7 @@ func TestFlushSeparatesEarlierAndLaterWrites(t *testing.T) {
 			assert.Equal(t, "5", later("append", "append", "later"))
 			assert.Equal(t, "0", later("expire", "expire", 1000))
 			assert.Equal(t, "0", later("exists", "expire"))
+			assert.Equal(t, "ERR no such key", later("rename", "rename", "renamed"))
 			if test.promote == "" {
 				addSibling("sibling", "later", slow.server.Time.Wall())
 			}
@@ -123,7 +124,7 @@ func TestFlushSeparatesEarlierAndLaterWrites(t *testing.T) {
 			want["sibling"] = "later"
 		}
 		flusher := redisSession(t, serveRedis(t, fast, kv), i+1, test.level)
-		require.Equal(t, "OK", flusher("mset", "untouched", 7, "set", 7, "incr", 7, "append", 7, "expire", 7, "sibling", 7))
+		require.Equal(t, "OK", flusher("mset", "untouched", 7, "set", 7, "incr", 7, "append", 7, "expire", 7, "rename", 7, "sibling", 7))
 		addSibling("ahead", "7", time.Now().Add(test.ahead))
 		require.Equal(t, "OK", flusher("flushdb"))
 

@@ -62,6 +62,9 @@ func (n *Node) startReserve(context.Context) error {
 	n.headroom.measure, n.headroom.log = n.measureDisk, n.cfg.Logger
 	r := &n.reserve
 	r.fs, r.dir, r.log = vfs.OS(nil), n.cfg.Dir, n.cfg.Logger
+	if n.cfg.wrapReserveFS != nil {
+		r.fs = n.cfg.wrapReserveFS(r.fs)
+	}
 	if info, err := r.fs.Stat(r.path()); err == nil {
 		r.held = vfs.Allocated(info)
 	}

@@ -168,9 +168,9 @@ type Transaction struct {
 	// MayWrite must be set if Decide can return writes. Such a transaction holds its keys, and
 	// needs fsyncs even if it writes nothing.
 	MayWrite bool
-	// Decide returns the writes, at most one for each key, given the contents of the keys. It runs on
-	// the caller's goroutine, possibly several times. Only its last call counts. If that returns an
-	// error, nothing is written.
+	// Decide returns the writes, at most one for each key, given the contents of the keys. It runs
+	// on the caller's goroutine, possibly several times. Only its last call counts. If that returns
+	// an error, nothing is written.
 	Decide func(current []*api.GetResponse) ([]protocol.Write, error)
 	// Reserve reports whether the transaction may use that much memory in total. It runs on the
 	// caller's goroutine.
