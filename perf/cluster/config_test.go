@@ -49,18 +49,20 @@ func TestConfigValidation(t *testing.T) {
 		"use it with --start": func(c *Config) {
 			c.Nodes, c.Endpoints, c.Chaos = 0, []string{"h:1"}, []event{{Action: "kill", Node: "n1"}}
 		},
-		"without --peer":     func(c *Config) { c.Zones, c.Peers = 3, []string{loadgen.Etcd} },
-		"needs --zones":      func(c *Config) { c.ZoneDelay = time.Millisecond },
-		"whole milliseconds": func(c *Config) { c.Zones, c.ZoneDelay = 3, time.Microsecond },
-		"--clients 0":        func(c *Config) { c.Clients = 0 },
-		"one key per client": func(c *Config) { c.Keys = 63 },
-		"--value-size 15":    func(c *Config) { c.ValueSize = 15 },
-		"--duration":         func(c *Config) { c.Duration = 0 },
-		"--runs":             func(c *Config) { c.Rounds = 0 },
-		"--phases is empty":  func(c *Config) { c.Mixes = nil },
-		`--peer "mysql"`:     func(c *Config) { c.Peers = []string{"mysql"} },
-		"--phases cas":       func(c *Config) { c.Mixes = []Mix{{Name: "cas", CAS: true}} },
-		"supports only --peer etcd": func(c *Config) {
+		"without --peer":       func(c *Config) { c.Zones, c.Peers = 3, []string{loadgen.Etcd} },
+		"needs --zones":        func(c *Config) { c.ZoneDelay = time.Millisecond },
+		"whole milliseconds":   func(c *Config) { c.Zones, c.ZoneDelay = 3, time.Microsecond },
+		"--clients 0":          func(c *Config) { c.Clients = 0 },
+		"one key per client":   func(c *Config) { c.Keys = 63 },
+		"--value-size 15":      func(c *Config) { c.ValueSize = 15 },
+		"--duration":           func(c *Config) { c.Duration = 0 },
+		"--runs":               func(c *Config) { c.Rounds = 0 },
+		"--phases is empty":    func(c *Config) { c.Mixes = nil },
+		`--peer "mysql"`:       func(c *Config) { c.Peers = []string{"mysql"} },
+		"--phases cas":         func(c *Config) { c.Mixes = []Mix{{Name: "cas", CAS: true}} },
+		"--phases cas and txn": func(c *Config) { c.Mixes = []Mix{{Name: "txn", Txn: true}} },
+		"two keys for each":    func(c *Config) { c.Consistency, c.Keys, c.Mixes = linearizable, 127, []Mix{{Name: "txn", Txn: true}} },
+		"support only --peer etcd": func(c *Config) {
 			c.Consistency, c.Peers, c.Mixes = linearizable, []string{loadgen.Redis}, []Mix{{Name: "cas", CAS: true}}
 		},
 		"--consistency":  func(c *Config) { c.Consistency = "most" },

@@ -165,6 +165,18 @@ var clientScenarios = []scenario{
 	}},
 	{"Client.Update", nil, func(x *trial) error { return x.update(client.Level{}) }},
 	{"Client.Update linearizable", nil, func(x *trial) error { return x.update(client.Level{Consistency: client.Linearizable}) }},
+	{"Client.Txn Client.TxnStatus", nil, func(x *trial) error {
+		items := []client.TxnItem{{Key: keyA, Value: keyA}, {Key: keyB, Delete: true}}
+		return cmp.Or(
+			errorOf(x.client.Txn(x.ctx, items, client.TxnOptions{})),
+			errorOf(x.client.TxnStatus(x.ctx, items, distrib.OpID{1}, distrib.TimestampOf(time.Now()))))
+	}},
+	{"Client.UpdateMany", nil, func(x *trial) error {
+		return x.client.UpdateMany(x.ctx, [][]byte{keyA, keyB}, func([]*client.Item) ([]client.TxnWrite, error) {
+			x.step()
+			return []client.TxnWrite{{Key: keyA}}, nil
+		}, client.TxnOptions{})
+	}},
 	{"Client.Scan", putTwo, func(x *trial) error {
 		var stop error
 		err := x.client.Scan(x.ctx, client.ScanOptions{}, func(*client.Item) error {

@@ -110,7 +110,7 @@ func TestNobodyStarves(t *testing.T) {
 // TestTransfersSurviveFaults cuts off the first owner of one of the accounts.
 func TestTransfersSurviveFaults(t *testing.T) {
 	testenv.Slow(t)
-	for _, fault := range simulatedFaults[:testenv.Size(0, 2, len(simulatedFaults))] {
+	for _, fault := range simulatedFaults {
 		t.Run(fault.name, func(t *testing.T) {
 			simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 				c, random := s.open(), rand.New(rand.NewPCG(1, 1))
