@@ -77,6 +77,9 @@ type Operation struct {
 	Since distrib.Timestamp
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
+	//
+	// For a Resolve or a Release, it means that an earlier round has failed. No later operation then
+	// joins its round, because a full disk refuses a round with a new intent.
 	Retried bool
 	// NoEventualWrites means that the key's namespace allows only linearizable writes. The proposer
 	// then need not ask the replicas for unmerged writes.
@@ -90,7 +93,7 @@ type Operation struct {
 	// Attempt numbers the conditional puts of one read-modify-write loop, from 1. It is zero if the
 	// client does not number them. Under contention, higher numbers go first.
 	Attempt uint32
-	// Relayed means that the operation has been forwarded twice, and must not be forwarded again.
+	// Relayed means that the operation must not be forwarded, normally because it has been twice.
 	Relayed bool
 	// AllowLargeRecord means that the forwarding node has reserved memory for the key's record. It
 	// rules out the verdict Withheld.

@@ -23,7 +23,7 @@ const hasIntent = 1 << 15
 //	value  = version ‖ reapedCounter ‖ actorEpoch ‖ lastCounter ‖ evictedUpTo:8 ‖
 //	         count ‖ entry.. ‖ [intent] ‖ record
 //	entry  = op:16 ‖ time:8 ‖ version ‖ checksum:4
-//	intent = attempt:16 ‖ slotVersion ‖ priority ‖ graceMillis ‖ time ‖ keyVersion
+//	intent = attempt:16 ‖ slotVersion ‖ coordinator ‖ priority ‖ graceMillis ‖ time ‖ keyVersion
 //
 // format is 8, or 9 if the value is a copy. value is absent if accepted is zero. count is the
 // number of entries, plus 32768 if the value has an intent. record is encoded by core.AppendRecord.

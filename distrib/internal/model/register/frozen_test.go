@@ -29,7 +29,10 @@ var (
 	frozenRecord = core.Record{
 		{Dot: vclock.Dot{Actor: frozenActor, Counter: 4}, Op: frozenOp, Past: frozenPast, Value: distrib.Value{Data: []byte("value"), Time: 5}},
 	}
-	frozenIntent = Intent{Attempt: distrib.OpID{3, 15: 4}, SlotVersion: 210, Priority: 211, Grace: 212 * time.Millisecond, Time: 213, KeyVersion: 214}
+	frozenIntent = Intent{
+		Attempt: distrib.OpID{3, 15: 4}, SlotVersion: 210, Coordinator: 215, Priority: 211, Grace: 212 * time.Millisecond,
+		Time: 213, KeyVersion: 214,
+	}
 )
 
 func addAcceptorSamples(s testenv.Samples) {

@@ -19,6 +19,8 @@ type Intent struct {
 	Attempt distrib.OpID
 	// SlotVersion is the only version of the slot at which the attempt can commit.
 	SlotVersion uint64
+	// Coordinator is the ID of the node that runs the attempt.
+	Coordinator uint64
 	// Priority is when the transaction began, in Unix nanoseconds. Earlier ones go first.
 	Priority uint64
 	// Grace is how long other operations wait before they abort the attempt. It is stored in whole
@@ -114,14 +116,14 @@ func (o *Operation) Check(record core.Record) Verdict {
 // appendIntent appends the encoding of i to dst and returns it.
 func appendIntent(dst []byte, i *Intent) []byte {
 	dst = append(dst, i.Attempt[:]...)
-	for _, n := range [...]uint64{i.SlotVersion, i.Priority, uint64(i.Grace.Milliseconds()), uint64(i.Time), i.KeyVersion} {
+	for _, n := range [...]uint64{i.SlotVersion, i.Coordinator, i.Priority, uint64(i.Grace.Milliseconds()), uint64(i.Time), i.KeyVersion} {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	return dst
 }
 
 func (d *decoder) intent() Intent {
-	i := Intent{Attempt: d.op(), SlotVersion: d.Uvarint(), Priority: d.Uvarint()}
+	i := Intent{Attempt: d.op(), SlotVersion: d.Uvarint(), Coordinator: d.Uvarint(), Priority: d.Uvarint()}
 	graceMillis := d.Uvarint()
 	if graceMillis > math.MaxInt32 {
 		d.Fail("an intent's grace period is too long")

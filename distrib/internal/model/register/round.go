@@ -15,6 +15,9 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 		return
 	}
 	n := min(len(p.queue), maxOpsPerRound)
+	if i := slices.IndexFunc(p.queue[:n], func(w pendingOp) bool { return w.EndsIntent() && w.Retried }); i >= 0 {
+		n = i + 1
+	}
 	p.round, p.queue = p.queue[:n:n], slices.Clone(p.queue[n:])
 	p.rejectedBy = Ballot{}
 	switch {

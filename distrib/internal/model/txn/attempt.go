@@ -27,9 +27,9 @@ type Slot struct {
 
 // Attempt holds the parameters of one call of Try.
 type Attempt struct {
-	// Priority and Grace are as in register.Intent.
-	Priority uint64
-	Grace    time.Duration
+	// Coordinator, Priority and Grace are as in register.Intent.
+	Coordinator, Priority uint64
+	Grace                 time.Duration
 	// Tick returns a fresh timestamp.
 	Tick func() distrib.Timestamp
 }
@@ -44,7 +44,7 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 		return Result{}, err
 	}
 	releases := q.each(func(Key) register.Operation { return release(id) })
-	replies := r(q.intends(register.Intent{Attempt: id, SlotVersion: slot.Version, Priority: a.Priority, Grace: a.Grace})...)
+	replies := r(q.intends(register.Intent{Attempt: id, SlotVersion: slot.Version, Coordinator: a.Coordinator, Priority: a.Priority, Grace: a.Grace})...)
 	if err := intendError(replies); err != nil {
 		r(releases...)
 		if errors.Is(err, errSeenBefore) {

@@ -56,13 +56,16 @@ func (o *linearizableOp) admit() (err error) {
 // isSpared reports whether the operation may add bytes regardless of the in-flight limits. No
 // sender has reserved memory for a large stored record, so it must fit. Each peer bounds only its
 // own continuations, so together they may use about twice the limit on bytes.
+//
+// The operations that wait for a held key keep their memory. The steps that end its transaction must
+// therefore not depend on it, and an Intend gets only its key's share.
 func (o *linearizableOp) isSpared(bytes int) bool {
 	if !o.allowance.Held() && !o.op.Continuation {
 		return false
 	}
 	_, used := o.c.Admitted()
-	if o.recordBytes > smallRecordBytes {
-		return used+int64(bytes) <= o.c.MaxBytes
+	if o.recordBytes > smallRecordBytes && !o.op.EndsIntent() && !core.IsSlot(o.key) {
+		return o.op.Kind != register.Intend && used+int64(bytes) <= o.c.MaxBytes
 	}
 	return o.allowance.Held() || o.from != fromPeer || used < 2*o.c.MaxBytes
 }

@@ -113,6 +113,7 @@ func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	kp.updateGroup(&w, now, group)
 	switch {
 	case o.op.EndsIntent():
+		kp.cancelIntends(o.op.Txn.Intent.Attempt)
 		kp.enqueue(&w, now, append([]*linearizableOp{o}, kp.stopWaiting(&w)...)...)
 	case o.canceled() || kp.turn.admit(o):
 		kp.enqueue(&w, now, o)
@@ -203,7 +204,7 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 			end.replicas = kp.replicaStates()
 		}
 		if r.Verdict == register.Held && !o.canceled() {
-			kp.waiting.add(kp.c.Clock.Now(), now, end)
+			kp.wait(now, end)
 			continue
 		}
 		unparked = append(unparked, kp.complete(w, end)...)

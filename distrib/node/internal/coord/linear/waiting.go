@@ -2,11 +2,13 @@ package linear
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
@@ -21,6 +23,8 @@ import (
 //  4. An older transaction does not wait for the grace period of a younger one. That prevents
 //     deadlocks, as in wound-wait (Rosenkrantz et al., "System Level Concurrency Control for
 //     Distributed Database Systems", 1978).
+//  5. A transaction whose coordinator does not respond has no grace period, and goes last. The
+//     intents that a dead node has queued would otherwise hold the key one after another.
 //
 // Every operation eventually becomes the oldest, so none starves. Times affect only progress,
 // because it is always safe to settle an intent.
@@ -31,17 +35,27 @@ type waiting struct {
 	settling int              // the calls of Options.Settle in flight
 }
 
-// add makes an operation wait. stamp is the hybrid logical clock's time at now.
-func (q *waiting) add(now time.Time, stamp distrib.Timestamp, end completion) {
-	holder := end.result.Intent
+// wait makes an operation with the verdict Held wait. stamp is the hybrid logical clock's time.
+func (kp *keyProposer) wait(stamp distrib.Timestamp, end completion) {
+	q, holder, now := &kp.waiting, end.result.Intent, kp.c.Clock.Now()
 	if q.holder == nil || holder.Attempt != q.holder.Attempt {
 		age := time.Duration(max(stamp.Millis()-holder.Time.Millis(), 0)) * time.Millisecond
 		q.holder, q.settleAt = holder, now.Add(holder.Grace-age)
 	}
-	if end.op.Kind == register.Intend && end.priority() <= holder.Priority && !q.settleAt.IsZero() {
+	isOlder := end.op.Kind == register.Intend && end.priority() <= holder.Priority && !end.isAbandoned()
+	if !q.settleAt.IsZero() && (isOlder || kp.c.isUnresponsive(holder.Coordinator)) {
 		q.settleAt = now
 	}
 	q.ops = append(q.ops, end)
+}
+
+// isAbandoned reports whether the operation is an Intend whose coordinator does not respond.
+func (o *linearizableOp) isAbandoned() bool {
+	return o.op.Kind == register.Intend && o.c.isUnresponsive(o.op.Txn.Intent.Coordinator)
+}
+
+func (c *Coordinator) isUnresponsive(node uint64) bool {
+	return c.Liveness(node) == core.Down || (c.Peers.Get(node).Silent() && c.pingAndCheckSilent(node))
 }
 
 // priority returns when the operation or its transaction began, as in register.Intent.
@@ -82,20 +96,48 @@ func (kp *keyProposer) isEndingIntent() bool {
 	return false
 }
 
+var errAttemptEnded = errors.New("the attempt of the transaction has ended")
+
+// cancelIntends keeps an attempt that has ended from taking the key later. Its coordinator cannot
+// cancel an Intend that it has forwarded.
+func (kp *keyProposer) cancelIntends(attempt distrib.OpID) {
+	cancel := func(o *linearizableOp) {
+		if o.op.Kind == register.Intend && o.op.Txn.Intent.Attempt == attempt {
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			o.cancelCause = errAttemptEnded
+		}
+	}
+	for _, o := range kp.ops {
+		cancel(o)
+	}
+	for _, o := range kp.turn.parked {
+		cancel(o)
+	}
+	for _, end := range kp.waiting.ops {
+		cancel(end.linearizableOp)
+	}
+}
+
 // stopWaiting returns the waiting operations in the order in which the caller must enqueue them. It
 // parks those that an open turn excludes.
 func (kp *keyProposer) stopWaiting(w *actions) (list []*linearizableOp) {
 	slices.SortStableFunc(kp.waiting.ops, func(a, b completion) int { return cmp.Compare(a.priority(), b.priority()) })
+	var abandoned []*linearizableOp
 	for _, end := range kp.waiting.ops {
-		if end.op.Kind == register.Get && mutants.Enabled(mutants.GetTrustsVerdict) {
+		switch {
+		case end.op.Kind == register.Get && mutants.Enabled(mutants.GetTrustsVerdict):
 			end.result.Verdict = register.Done
 			w.completions = append(w.completions, end)
-		} else if kp.turn.admit(end.linearizableOp) {
+		case !kp.turn.admit(end.linearizableOp):
+		case end.isAbandoned():
+			abandoned = append(abandoned, end.linearizableOp)
+		default:
 			list = append(list, end.linearizableOp)
 		}
 	}
 	kp.waiting.ops = nil
-	return list
+	return append(list, abandoned...)
 }
 
 // onSettled resumes or fails the operations that still wait for the intent. They exist after a

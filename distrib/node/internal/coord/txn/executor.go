@@ -30,7 +30,8 @@ type executor struct {
 	ctx context.Context
 	// reserve is Request.Reserve. If it is nil, the size of the replies is not limited.
 	reserve func(bytes int) bool
-	// background means that no client waits for the steps.
+	// background means that no client waits for the steps. A step that has failed is then repeated
+	// only once, because a later sweep or waiting operation repeats all of them.
 	background bool
 }
 
@@ -62,8 +63,8 @@ type batch struct {
 	failure error // why the steps that remain are pointless
 }
 
-// execute runs the steps, and repeats those that are worth it until the context is done. Steps that
-// end an intent then continue in the background.
+// execute runs the steps, and repeats those that are worth it until the context is done. A Release
+// then continues in the background. A Resolve does not, because its memory is no longer reserved.
 func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 	b := &batch{executor: x, steps: steps, replies: make([]protocol.Reply, len(steps))}
 	pending := make([]int, len(steps))
@@ -72,8 +73,13 @@ func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 	}
 	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
 		b.run(pending)
+		before := len(pending)
 		pending = slices.DeleteFunc(pending, func(i int) bool { return !b.shouldRepeat(i) })
-		if len(pending) == 0 || b.failure != nil || x.ctx.Err() != nil {
+		if len(pending) == 0 || b.failure != nil || x.ctx.Err() != nil || (x.background && delay > minRetryDelay) {
+			break
+		}
+		// An attempt that waited for admission would keep its other keys, unseen by older attempts.
+		if len(pending) == before && steps[0].Op.Kind == register.Intend {
 			break
 		}
 		_ = sched.Sleep(x.ctx, x.c.opts.Linear.Scheduler, delay) // run checks the context
@@ -86,8 +92,8 @@ func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 		if b.failure != nil && b.replies[i].Verdict == register.Done { // any other verdict says more
 			b.replies[i].Err = b.failure
 		}
-		if b.replies[i].Err != nil && steps[i].Op.EndsIntent() && x.ctx.Err() != nil && !x.background {
-			cleanup = append(cleanup, steps[i])
+		if b.replies[i].Err != nil && steps[i].Op.Kind == register.Release && x.ctx.Err() != nil && !x.background {
+			cleanup = append(cleanup, protocol.Step{Key: slices.Clone(steps[i].Key), Op: steps[i].Op})
 		}
 	}
 	if len(cleanup) > 0 {
@@ -126,9 +132,9 @@ func (b *batch) run(indexes []int) {
 			cancels = append(cancels, nil)
 		case started < len(indexes) && started-finished < maxParallelSteps:
 			i := indexes[started]
-			op := b.steps[i].Op
-			op.Retried = b.replies[i].Outcome == register.Unknown && op.ID != distrib.OpID{}
-			cancels = append(cancels, lin.StartOperate(b.ctx, b.steps[i].Key, op, func(r *linear.Result, err error) {
+			op, earlier := &b.steps[i].Op, &b.replies[i]
+			op.Retried = (earlier.Outcome == register.Unknown && op.ID != distrib.OpID{}) || (earlier.Err != nil && op.EndsIntent())
+			cancels = append(cancels, lin.StartOperate(b.ctx, b.steps[i].Key, *op, func(r *linear.Result, err error) {
 				results <- ended{i, r, err}
 				sched.Notify(wake)
 			}))
@@ -194,6 +200,10 @@ func (b *batch) shouldRepeat(i int) bool {
 		return op.ID == distrib.OpID{} // the next execution gets a new ID
 	case op.Kind == register.Resolve:
 		return !b.c.opts.Topology().IsOrphan(b.steps[i].Key)
+	case op.Kind == register.Intend && errors.Is(reply.Err, core.ErrHotKey):
+		return false
+	case op.Kind == register.Release && !op.Retried:
+		return true
 	}
 	return (op.Kind == register.Put && reply.Outcome == register.Unknown) || errors.Is(reply.Err, core.ErrOverloaded)
 }

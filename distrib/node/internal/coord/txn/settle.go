@@ -17,8 +17,8 @@ const (
 	SweepInterval = 5 * time.Second
 	// settleTimeout limits the work to end the intents of one attempt.
 	settleTimeout = 5 * time.Second
-	// maxParallelSweeps limits the keys that Sweep handles at a time. Each may need a commit record.
-	maxParallelSweeps = 4
+	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit record.
+	maxParallelSweeps = 8
 )
 
 // settleTable lists the keys that wait for the verdict on each attempt. They share one read of its
@@ -70,47 +70,82 @@ func (c *Coordinator) Settle(key []byte, intent *register.Intent, done func(erro
 	})
 }
 
-// sweepKey identifies an intent or a commit record.
-type sweepKey struct {
-	key     string
-	attempt distrib.OpID
+// leftover holds what one node stores of an attempt.
+type leftover struct {
+	intent *register.Intent // any of its intents
+	keys   [][]byte         // the keys with those intents
+	slot   []byte           // nil unless the node stores the commit record
+	sweeps int              // the number of earlier sweeps that have found it
 }
 
-// Sweep ends the intents and retires the commit records that its previous call has found too. No
-// other operation may ever touch them. scan is replica.DeadlineIndex.ScanOpen.
+// Sweep ends the attempts that its previous call has found too, because no other operation may ever
+// touch their keys. scan is replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
-	found := map[sweepKey]bool{}
-	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
+	found := map[distrib.OpID]*leftover{}
+	var old []*leftover
 	err := scan(func(key []byte, attempt distrib.OpID, intent *register.Intent) {
-		k := sweepKey{string(key), attempt}
-		found[k] = true
-		if c.swept[k] && ctx.Err() == nil {
-			group.Go(func() error {
-				c.sweepKey(ctx, key, intent)
-				return nil
-			})
+		l := found[attempt]
+		if l == nil {
+			l = &leftover{}
+			found[attempt] = l
+			if earlier := c.swept[attempt]; earlier != nil {
+				l.sweeps = earlier.sweeps + 1
+				old = append(old, l)
+			}
+		}
+		if intent == nil {
+			l.slot = key
+		} else {
+			l.intent, l.keys = intent, append(l.keys, key)
 		}
 	})
 	c.swept = found
+	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
+	for _, l := range old {
+		group.Go(func() error {
+			c.sweep(ctx, l)
+			return nil
+		})
+	}
 	return errors.Join(err, group.Wait())
 }
 
-// sweepKey ends an intent, or retires a slot if intent is nil. The next sweep repeats a failure.
-func (c *Coordinator) sweepKey(ctx context.Context, key []byte, intent *register.Intent) {
+// sweep ends the intents of one attempt, and retires its commit record.
+func (c *Coordinator) sweep(ctx context.Context, l *leftover) {
 	ctx, cancel := c.opts.Linear.Scheduler.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	x := c.newExecutor(ctx)
 	x.background = true
-	var err error
-	if intent == nil {
-		err = protocol.Retire(x.execute, key, c.opts.Topology().IsOrphan)
-	} else {
-		var record protocol.CommitRecord
-		if record, err = protocol.Verdict(x.execute, intent); err == nil {
-			err = x.execute(record.End(intent.Attempt, key))[0].Err
+	var ends []protocol.Step
+	if l.intent != nil {
+		record, err := protocol.Verdict(x.execute, l.intent)
+		if err != nil {
+			return
+		}
+		for _, key := range l.keys {
+			ends = append(ends, record.End(l.intent.Attempt, key))
 		}
 	}
-	if err == nil { // this node may merely have missed the end, and only a new value replaces its copy
-		x.execute(protocol.Step{Key: key, Op: register.Operation{Kind: register.Barrier, OmitValues: true}})
+	var ended [][]byte
+	for i, reply := range x.execute(ends...) {
+		if reply.Err == nil {
+			ended = append(ended, ends[i].Key)
+		}
 	}
+	if l.slot != nil && protocol.Retire(x.execute, l.slot, c.opts.Topology().IsOrphan) == nil {
+		ended = append(ended, l.slot)
+	}
+	if l.sweeps > 1 {
+		x.refresh(ended)
+	}
+}
+
+// refresh replaces this node's copies of registers whose latest values it has missed. It proposes
+// them itself, because it may have promised a ballot above that of their usual proposer.
+func (x *executor) refresh(keys [][]byte) {
+	steps := make([]protocol.Step, len(keys))
+	for i, key := range keys {
+		steps[i] = protocol.Step{Key: key, Op: register.Operation{Kind: register.Barrier, OmitValues: true, Relayed: true}}
+	}
+	x.execute(steps...)
 }

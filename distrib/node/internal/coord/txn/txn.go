@@ -59,8 +59,9 @@ type Coordinator struct {
 	slots slotPool
 
 	settling settleTable
-	swept    map[sweepKey]bool // what the previous call of Sweep has found
+	swept    map[distrib.OpID]*leftover // what the previous call of Sweep has found
 
+	begun              atomic.Uint64 // see newPriority
 	conflicts, settled atomic.Int64
 }
 
@@ -126,22 +127,32 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 			c.conflicts.Add(1)
 		}
 	}
-	start := began.Earliest
 	if q.Turn != 0 {
-		start = time.Unix(0, int64(q.Turn))
+		return c.runAttempts(x, &request, q.Turn)
 	}
-	return c.runAttempts(x, &request, start)
+	return c.runAttempts(x, &request, c.newPriority(began.Earliest))
 }
 
-// runAttempts runs attempts with intents, for a transaction that began at start.
-func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, start time.Time) (Result, error) {
+// newPriority returns the priority of a transaction that began at the given time. Transactions with
+// equal priorities would keep aborting each other, so it replaces the nanoseconds of a millisecond
+// with the node's ID and a counter.
+func (c *Coordinator) newPriority(began time.Time) uint64 {
+	return uint64(began.Truncate(time.Millisecond).UnixNano()) + c.begun.Add(1)%1000*1000 + c.opts.Linear.Self%1000
+}
+
+// runAttempts runs attempts with intents, for a transaction with the given priority.
+func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, priority uint64) (Result, error) {
+	start := time.Unix(0, int64(priority))
 	for {
 		now, err := c.opts.Time.Now()
 		if err != nil {
 			return Result{}, err
 		}
 		grace := min(max(2*min(now.Earliest.Sub(start), maxGrace), minGrace), maxGrace)
-		attempt := protocol.Attempt{Priority: uint64(start.UnixNano()), Grace: grace, Tick: func() distrib.Timestamp { return c.clock.Tick() }}
+		attempt := protocol.Attempt{
+			Coordinator: c.opts.Linear.Self, Priority: priority, Grace: grace,
+			Tick: func() distrib.Timestamp { return c.clock.Tick() },
+		}
 		s := c.slots.take(len(c.opts.Topology().Members))
 		r, err := protocol.Try(x.execute, q, &s.Slot, attempt)
 		c.slots.put(s)

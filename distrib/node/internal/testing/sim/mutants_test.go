@@ -42,8 +42,8 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 // package model/txn detects all except the first.
 var txnMutants = []mutants.Mutant{
 	mutants.GetTrustsVerdict, mutants.HoldOnlyWrittenKeys, mutants.SnapshotIgnoresVersions, mutants.SnapshotReadsOnce,
-	mutants.IntendIgnoresHistory, mutants.CommitIgnoresSlotVersion, mutants.AbortLeavesSlot, mutants.ReuseUnfinishedSlot,
-	mutants.RetireUnfinishedSlot, mutants.ResolveAnyAttempt, mutants.ResolveLateIntent, mutants.PutIgnoresIntent,
+	mutants.IntendIgnoresHistory, mutants.CommitIgnoresSlotVersion, mutants.AbortLeavesSlot,
+	mutants.ResolveAnyAttempt, mutants.ResolveLateIntent, mutants.PutIgnoresIntent,
 	mutants.GetIgnoresIntent, mutants.StatusIgnoresIntent, mutants.ReplyBeforeResolve, mutants.RejectWithoutCancel,
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -171,4 +172,97 @@ func TestUnavailableSlot(t *testing.T) {
 	down[0].start()
 	s.run(s.now + 10*time.Second)
 	s.call(via, putRequest(key))
+}
+
+// repeat sends a request again and again, whatever its result, until the node stops.
+func (s *script) repeat(via *node, q *api.SessionRequest, pause time.Duration) {
+	if via.process != nil {
+		s.start(via, q, func(*api.SessionResponse) { s.after(pause, func() { s.repeat(via, q, pause) }) })
+	}
+}
+
+// The intents that a dead coordinator has queued for a key must not hold it one after another.
+func TestDeadCoordinatorOfManyClients(t *testing.T) {
+	for _, freeze := range []bool{false, true} {
+		s := newTxnScript(t, 1)
+		owners := s.owners(s.keys[0])
+		for range 100 {
+			s.repeat(owners[1], txnRequest("v", s.keys...), 0)
+		}
+		s.run(s.now + 500*time.Millisecond)
+		if freeze {
+			s.pauseNode(owners[1], time.Hour)
+		} else {
+			owners[1].kill(0)
+		}
+		stopped := s.now
+		for _, key := range slices.Concat(s.keys, s.keys) {
+			s.call(owners[0], putRequest(key))
+		}
+		require.Less(t, s.now-stopped, 3*time.Second)
+		s.killAll()
+	}
+}
+
+// deleteAll deletes the keys. A delete may fail together with an intent in its round, and is repeated.
+func (s *script) deleteAll(via *node, keys [][]byte) {
+	for _, key := range keys {
+		var response *api.SessionResponse
+		for attempt := 0; response.GetPut() == nil; attempt++ {
+			require.Less(s.t, attempt, 10, "%v", response)
+			response = nil
+			q := &api.DeleteRequest{Key: key, Level: levelLinearizable}
+			s.start(via, &api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: q}}, func(r *api.SessionResponse) { response = r })
+			s.until("the delete ends", func() bool { return response != nil })
+		}
+	}
+}
+
+// The disks of all nodes, or of all others, fill up at each moment of a transaction, while further transactions
+// wait for its keys. It must end all the same, and its keys must be deletable.
+func TestDisksFillDuringTransaction(t *testing.T) {
+	for delay := time.Duration(0); delay < 16*time.Millisecond; delay += time.Millisecond / 2 {
+		s := newTxnScript(t, 2)
+		via := s.owners(s.keys[0])[0]
+		s.call(via, txnRequest("old", s.keys...))
+		var first *api.SessionResponse
+		s.start(via, txnRequest("new", s.keys...), func(r *api.SessionResponse) { first = r })
+		s.run(s.now + delay)
+		for _, n := range s.nodes {
+			if n != via || delay%time.Millisecond != 0 {
+				n.space = reserveOnly
+			}
+		}
+		for range 8 {
+			s.repeat(via, txnRequest("later", s.keys...), time.Millisecond)
+		}
+		s.until("the transaction ends", func() bool { return first != nil })
+		require.NotEqual(t, api.Failure_UNKNOWN, first.GetFailure().GetOutcome(), "full after %v", delay)
+		s.deleteAll(via, s.keys)
+		s.killAll()
+	}
+}
+
+// Waiting transactions count the key's record, and must leave the memory to end the holder's intent.
+func TestContendedLargeValue(t *testing.T) {
+	s := newTxnScript(t, 2)
+	via := s.owners(s.keys[0])[0]
+	for _, n := range s.nodes {
+		n.process.Linear.MaxBytes = 2 << 20
+	}
+	q, done := txnRequest(strings.Repeat("v", 100<<10), s.keys...), 0
+	s.call(via, q)
+	var onResponse func(*api.SessionResponse)
+	onResponse = func(r *api.SessionResponse) {
+		if r.GetFailure().GetReason() == api.ReasonOverloaded {
+			s.after(20*time.Millisecond, func() { s.start(via, q, onResponse) })
+			return
+		}
+		require.Empty(t, r.GetFailure().GetMessage(), "after %d", done)
+		done++
+	}
+	for range 30 {
+		s.start(via, q, onResponse)
+	}
+	s.until("all transactions end", func() bool { return done == 30 })
 }
