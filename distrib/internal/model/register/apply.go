@@ -78,8 +78,8 @@ type Operation struct {
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
 	//
-	// For a Resolve or a Release, it means that an earlier round has failed. No later operation then
-	// joins its round, because a full disk refuses a round with a new intent.
+	// For a Resolve or a Release, it means that an earlier round has failed. No later operation
+	// then joins its round, because a full disk refuses a round with a new intent.
 	Retried bool
 	// NoEventualWrites means that the key's namespace allows only linearizable writes. The proposer
 	// then need not ask the replicas for unmerged writes.

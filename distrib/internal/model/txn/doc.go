@@ -34,7 +34,8 @@
 //     names the slot and its current version. A key that another attempt holds makes the step wait.
 //  2. It computes the writes from the records.
 //  3. It writes the commit record, on the condition that the slot still has that version. An
-//     attempt without writes stores a tombstone instead, which proves that it held all keys at once.
+//     attempt without writes stores a tombstone instead, which proves that it held all keys at
+//     once.
 //  4. It resolves the written keys and releases the others. It reports success only when all writes
 //     are resolved, so that later quorum reads see them.
 //

@@ -57,8 +57,8 @@ func (o *linearizableOp) admit() (err error) {
 // sender has reserved memory for a large stored record, so it must fit. Each peer bounds only its
 // own continuations, so together they may use about twice the limit on bytes.
 //
-// The operations that wait for a held key keep their memory. The steps that end its transaction must
-// therefore not depend on it, and an Intend gets only its key's share.
+// The operations that wait for a held key keep their memory. The steps that end its transaction
+// must therefore not depend on it, and an Intend gets only its key's share.
 func (o *linearizableOp) isSpared(bytes int) bool {
 	if !o.allowance.Held() && !o.op.Continuation {
 		return false

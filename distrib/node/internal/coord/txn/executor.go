@@ -170,7 +170,8 @@ func (b *batch) record(i int, r *linear.Result, err error) {
 	}
 }
 
-// countRecord applies the limits on size and memory to a reply, and drops a record that exceeds them.
+// countRecord applies the limits on size and memory to a reply, and drops a record that exceeds
+// them.
 func (b *batch) countRecord(reply *protocol.Reply) {
 	bytes := coordinator.ValueBytes(reply.Record)
 	if b.reserve == nil || bytes == 0 || !b.readsValues() {

@@ -17,7 +17,8 @@ const (
 	SweepInterval = 5 * time.Second
 	// settleTimeout limits the work to end the intents of one attempt.
 	settleTimeout = 5 * time.Second
-	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit record.
+	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
+	// record.
 	maxParallelSweeps = 8
 )
 

@@ -20,8 +20,9 @@ const (
 	candidatesPerNode = 8
 )
 
-// slotPool holds the idle slots of one incarnation of a node. It never has more than the peak number
-// of concurrent transactions. A slot that leaves the pool is retired by Sweep, and then reaped.
+// slotPool holds the idle slots of one incarnation of a node. It never has more than the peak
+// number of concurrent transactions. A slot that leaves the pool is retired by Sweep, and then
+// reaped.
 type slotPool struct {
 	rt          *coordinator.Runtime
 	incarnation uint64

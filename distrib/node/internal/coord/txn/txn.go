@@ -84,8 +84,9 @@ type Request struct {
 	protocol.Request
 	// Turn, if not 0, is Result.Turn of the caller's previous transaction on these keys.
 	Turn uint64
-	// Reserve reports whether the transaction may keep that many bytes of records. If not, Run fails
-	// with a *core.WithheldError that has the size of all records. Only the goroutine of Run calls it.
+	// Reserve reports whether the transaction may keep that many bytes of records. If not, Run
+	// fails with a *core.WithheldError that has the size of all records. Only the goroutine of Run
+	// calls it.
 	Reserve func(bytes int) bool
 }
 

@@ -149,8 +149,8 @@ type Server struct {
 	warnings      *rate.Limiter // rate-limits warnings about siblings
 
 	readReplicas readReplicas
-	// txnSequences issues the IDs of the transactions that have none. They share one stripe, because
-	// every written key keeps a history entry for each sequence.
+	// txnSequences issues the IDs of the transactions that have none. They share one stripe,
+	// because every written key keeps a history entry for each sequence.
 	txnSequences core.SequencePool
 
 	mu      sync.Mutex // guards closed, and orders running.Go before Close

@@ -34,8 +34,8 @@ func (x *DeadlineIndex) ScanOpen(visit func(key []byte, attempt distrib.OpID, in
 			if err != nil && !errors.Is(err, core.ErrDamaged) {
 				return fmt.Errorf("list open transactions: %w", err)
 			}
-			if v := &k.register.Value; current && !x.store.isOrphan(k.key) {
-				visit(k.key, openAttempt(k.key, v), v.Intent)
+			if current && !x.store.isOrphan(k.key) {
+				visit(k.key, openAttempt(k.key, &k.register.Value), k.register.Value.Intent)
 			}
 		}
 		return nil

@@ -101,7 +101,8 @@ func (g *graph) addRealTime(txns []Txn) {
 	slices.Sort(returns)
 	first := len(g.edges) // node first+i stands for the time returns[i]
 	for i := range returns {
-		if node := g.newNode(); i > 0 {
+		node := g.newNode()
+		if i > 0 {
 			g.link(node-1, node, "time")
 		}
 	}

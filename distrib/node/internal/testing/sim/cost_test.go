@@ -104,8 +104,8 @@ func TestRequestCosts(t *testing.T) {
 		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
 		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 5, 3, 2}},
 
-		// The lookups and writes leave out those of the slot. The two keys' queries return at different
-		// times, so their accepts count as two rounds.
+		// The lookups and writes leave out those of the slot. The two keys' queries return at
+		// different times, so their accepts count as two rounds.
 		{"transaction that reads two keys", linearizable, steps{writeTwo}, steps{readTwo}, cost{2, 4, 12, 0, 0, 0}},
 		{"transaction that writes two keys", linearizable, steps{writeTwo}, steps{writeTwo}, cost{5, 11, 30, 22, 13, 12}},
 		{"transaction with promote always", linearizable, steps{promoteAlways, writeTwo}, steps{writeTwo}, cost{3, 9, 26, 22, 13, 12}},

@@ -67,8 +67,8 @@ func putRequest(key []byte) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: key, Value: []byte("put"), Level: levelLinearizable}}}
 }
 
-// TestDeadCoordinator kills or freezes a coordinator at each moment of its transaction. It is also the first
-// owner of a key and of the slot, so all three fail over.
+// TestDeadCoordinator kills or freezes a coordinator at each moment of its transaction. It is also
+// the first owner of a key and of the slot, so all three fail over.
 func TestDeadCoordinator(t *testing.T) {
 	for _, touched := range []bool{true, false} {
 		outcomes := map[string]int{}
@@ -130,7 +130,8 @@ func TestContendedKeys(t *testing.T) {
 		loop = func() {
 			s.start(s.nodes[i%len(s.nodes)], q, func(r *api.SessionResponse) {
 				require.Nil(t, r.GetFailure(), "client %d", i)
-				if counts[i]++; s.now < end {
+				counts[i]++
+				if s.now < end {
 					loop()
 				}
 			})
@@ -204,7 +205,8 @@ func TestDeadCoordinatorOfManyClients(t *testing.T) {
 	}
 }
 
-// deleteAll deletes the keys. A delete may fail together with an intent in its round, and is repeated.
+// deleteAll deletes the keys. A delete may fail together with an intent in its round, and is
+// repeated.
 func (s *script) deleteAll(via *node, keys [][]byte) {
 	for _, key := range keys {
 		var response *api.SessionResponse
@@ -218,8 +220,8 @@ func (s *script) deleteAll(via *node, keys [][]byte) {
 	}
 }
 
-// The disks of all nodes, or of all others, fill up at each moment of a transaction, while further transactions
-// wait for its keys. It must end all the same, and its keys must be deletable.
+// The disks of all nodes, or of all others, fill up at each moment of a transaction, while further
+// transactions wait for its keys. It must end all the same, and its keys must be deletable.
 func TestDisksFillDuringTransaction(t *testing.T) {
 	for delay := time.Duration(0); delay < 16*time.Millisecond; delay += time.Millisecond / 2 {
 		s := newTxnScript(t, 2)
@@ -243,7 +245,8 @@ func TestDisksFillDuringTransaction(t *testing.T) {
 	}
 }
 
-// Waiting transactions count the key's record, and must leave the memory to end the holder's intent.
+// Waiting transactions count the key's record, and must leave the memory to end the holder's
+// intent.
 func TestContendedLargeValue(t *testing.T) {
 	s := newTxnScript(t, 2)
 	via := s.owners(s.keys[0])[0]
