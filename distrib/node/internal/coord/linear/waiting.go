@@ -16,8 +16,9 @@ import (
 // waiting holds the operations on a key that a transaction holds.
 //
 //  1. An operation with the verdict register.Held leaves the proposer and waits here.
-//  2. When a Resolve or a Release arrives, the waiting operations follow it into the same round,
-//     oldest first. The operations behind the next Intend get the verdict Held again.
+//  2. When a Resolve or a Release arrives, the waiting operations follow it into the same round.
+//     Those on this key alone go first, because they delay no other. The oldest Intend then takes
+//     the key, and the others get the verdict Held again.
 //  3. If the holder's grace period ends first, this node settles the intent (Options.Settle), which
 //     sends that Resolve or Release. The operations keep their places meanwhile.
 //  4. An older transaction does not wait for the grace period of a younger one. That prevents
@@ -26,8 +27,8 @@ import (
 //  5. A transaction whose coordinator does not respond has no grace period, and goes last. The
 //     intents that a dead node has queued would otherwise hold the key one after another.
 //
-// Every operation eventually becomes the oldest, so none starves. Times affect only progress,
-// because it is always safe to settle an intent.
+// An operation on one key thus waits for one holder, and every transaction eventually becomes the
+// oldest. Times affect only progress, because it is always safe to settle an intent.
 type waiting struct {
 	ops      []completion
 	holder   *register.Intent // as of the latest verdict; nil once it has been settled
@@ -58,12 +59,12 @@ func (c *Coordinator) isUnresponsive(node uint64) bool {
 	return c.Liveness(node) == core.Down || (c.Peers.Get(node).Silent() && c.pingAndCheckSilent(node))
 }
 
-// priority returns when the operation or its transaction began, as in register.Intent.
+// priority returns register.Intent.Priority for an Intend, and otherwise 0.
 func (o *linearizableOp) priority() uint64 {
 	if o.op.Kind == register.Intend {
 		return o.op.Txn.Intent.Priority
 	}
-	return uint64(time.UnixMilli(o.op.Earliest).UnixNano())
+	return 0
 }
 
 func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.settling > 0 }

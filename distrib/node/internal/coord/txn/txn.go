@@ -28,9 +28,11 @@ import (
 const (
 	// snapshotAttempts is how often a read-only transaction tries to do without intents.
 	snapshotAttempts = 2
-	// The grace period of an attempt is twice the age of its transaction, within these bounds. The
-	// upper one limits the time for which a dead coordinator blocks a key.
+	// The grace period of an attempt lies within these bounds. The upper one limits the time for
+	// which a dead coordinator blocks a key.
 	minGrace, maxGrace = 100 * time.Millisecond, 1500 * time.Millisecond
+	// It allows for graceWrites slow writes, and for twice the age of the transaction.
+	graceWrites = 6
 )
 
 var (
@@ -143,15 +145,16 @@ func (c *Coordinator) newPriority(began time.Time) uint64 {
 
 // runAttempts runs attempts with intents, for a transaction with the given priority.
 func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, priority uint64) (Result, error) {
-	start := time.Unix(0, int64(priority))
+	lin, start := c.opts.Linear, time.Unix(0, int64(priority))
 	for {
 		now, err := c.opts.Time.Now()
 		if err != nil {
 			return Result{}, err
 		}
-		grace := min(max(2*min(now.Earliest.Sub(start), maxGrace), minGrace), maxGrace)
+		age := min(now.Earliest.Sub(start), maxGrace)
+		grace := min(max(minGrace, 2*age, graceWrites*lin.Peers.Get(lin.Self).WriteP99()), maxGrace)
 		attempt := protocol.Attempt{
-			Coordinator: c.opts.Linear.Self, Priority: priority, Grace: grace,
+			Coordinator: lin.Self, Priority: priority, Grace: grace,
 			Tick: func() distrib.Timestamp { return c.clock.Tick() },
 		}
 		s := c.slots.take(len(c.opts.Topology().Members))

@@ -140,7 +140,8 @@ func TestContendedKeys(t *testing.T) {
 	}
 	s.run(end + 5*time.Second)
 	require.Greater(t, slices.Min(counts[:16]), slices.Max(counts[:16])/2, "%v", counts)
-	require.Greater(t, slices.Min(counts), slices.Max(counts[:16])/10, "a snapshot takes up to five turns: %v", counts)
+	require.Greater(t, counts[16], slices.Max(counts[:16])/3, "the snapshot: %v", counts)
+	require.Greater(t, counts[17], 2*slices.Max(counts[:16]), "the put waits for only one holder: %v", counts)
 }
 
 // A held key needs the slot of its transaction, but a quorum read does not.
