@@ -209,7 +209,7 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 		expired := next.expire(ops[i].Earliest)
 		reset := next.resetFutureEvictions(ops[i].Latest)
 		verdict, did := next.apply(&ops[i], max(at, ops[i].Since))
-		changed = changed || expired || reset || did || ops[i].Kind == Barrier
+		changed = changed || expired || reset || did || ops[i].needsDecision(&next)
 		r := Result{Op: ops[i].ID, Outcome: OK, Verdict: verdict, Record: next.Record, Version: next.Version, Intent: next.Intent, changed: did}
 		if verdict == AlreadyApplied {
 			r.Version = next.versionOf(ops[i].writeID())
@@ -235,6 +235,13 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 		results = append(results, r)
 	}
 	return next, results, changed
+}
+
+// needsDecision reports whether the result of o on v requires a decided value, even if o changes
+// nothing. A mismatch of IfVersion must rule out every other write with that condition. Reaping
+// raises the version of a key without a register, although a minority may have accepted one.
+func (o *Operation) needsDecision(v *Value) bool {
+	return o.Kind == Barrier || (o.If == IfVersion && len(v.Record) == 0)
 }
 
 func withoutValues(record core.Record) core.Record {

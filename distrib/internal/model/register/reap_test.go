@@ -336,6 +336,29 @@ func TestVersionWithoutRegisterNeverDecreases(t *testing.T) {
 	}
 }
 
+// Only one owner accepts the first write of a key, such as the commit record of a slot. A reaping
+// round then raises the version of absent keys. Once another write with the same condition has
+// failed without seeing the first one, that must never be decided.
+func TestVersionMismatchIsFinal(t *testing.T) {
+	s, o := &scope{reap: &reapScope{}}, newOwners(nil)
+	writes := recent(put(1, "commit"), put(2, "abort"))
+	writes[0].If, writes[1].If = IfVersion, IfVersion
+	o.fence = 2
+	require.Equal(t, "commit", contents(o.run(NewProposer(1, 1, s.group(2), BallotTimes{}), writes[0]).Record))
+	promise := State{Promised: o.states[2].Accepted}
+	o.states[0], o.states[1], o.fence = promise, promise, 3
+
+	p := NewProposer(2, 1, s.group(3), BallotTimes{})
+	abort := o.run(p, writes[1])
+	require.Equal(t, Mismatch, abort.Verdict)
+	require.Empty(t, abort.Record)
+
+	o.states[0], o.states[2] = o.states[2], o.states[0] // the third owner now answers first
+	read := o.run(p, get(3))
+	require.Equal(t, OK, read.Outcome)
+	require.Empty(t, read.Record)
+}
+
 // After a round that skipped nodes, a quorum without a value answers a read only if it has made no
 // promise. Owner 1 is rebuilt, and has its promise from another owner.
 func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
