@@ -54,6 +54,15 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	}
 
 	reads, versions := readsOf(replies)
+	if q.IsReadOnly() && q.Keeps == nil { // a slow reader must not block writers
+		err := slot.commit(r, id, a.Tick(), nil)
+		r(releases...)
+		if err != nil {
+			return Result{}, err
+		}
+		_, err = q.Decide(reads)
+		return Result{Versions: versions}, err
+	}
 	writes, refusal := q.Decide(reads)
 	if refusal != nil {
 		writes = nil
@@ -181,11 +190,17 @@ func (s *Slot) commit(r Registers, attempt distrib.OpID, now distrib.Timestamp, 
 
 // endWithoutWrites ends an attempt that has held all of its keys and has decided to write nothing.
 func (q *Request) endWithoutWrites(r Registers, releases []Step, result Result, refusal error) (Result, error) {
-	if q.KeepKeys && !q.Retried && refusal == nil {
-		result.KeptKeys = true
-		return result, nil
+	var steps []Step
+	for i := range releases {
+		if q.Keeps != nil && !q.Retried && refusal == nil && q.Keeps(i) {
+			result.KeptKeys = true
+		} else {
+			steps = append(steps, releases[i])
+		}
 	}
-	r(releases...)
+	if len(steps) > 0 {
+		r(steps...)
+	}
 	if q.Retried && !mutants.Enabled(mutants.RejectWithoutCancel) {
 		// An earlier request may still arrive, and find that its conditions hold again.
 		if other, err := Status(r, q); !errors.Is(err, ErrCancelled) {

@@ -75,6 +75,11 @@ type call struct {
 
 func (c *call) bit() uint8 { return 1 << (c.name - 'A') }
 
+// isRead reports whether the call decides after its last step, so that no message has its decision.
+func (c *call) isRead() bool {
+	return c.kind == snapshot || (c.kind == try && c.writes+c.mayWrite == "" && !c.keepKeys)
+}
+
 // decision is what a call has read, and what it writes if it takes effect.
 type decision struct {
 	call   *call
@@ -99,7 +104,10 @@ func (c *call) run(r Registers, slot *Slot, d *decision) (Result, error) {
 	if c.deletes {
 		value = distrib.Value{Deleted: true}
 	}
-	q := &Request{ID: distrib.OpID{c.id}, Since: now, Retried: c.retried, KeepKeys: c.keepKeys}
+	q := &Request{ID: distrib.OpID{c.id}, Since: now, Retried: c.retried}
+	if c.keepKeys {
+		q.Keeps = func(int) bool { return true }
+	}
 	for _, k := range []byte(c.keys) {
 		q.Keys = append(q.Keys, Key{[]byte{k}, slices.Contains([]byte(c.writes+c.mayWrite), k)})
 	}

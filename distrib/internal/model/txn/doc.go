@@ -44,7 +44,7 @@
 // that has committed (Verdict). It then resolves or releases the key (End).
 //
 // A transaction that only reads needs no intents. It reads all keys twice, and succeeds if none has
-// changed (Snapshot).
+// changed (Snapshot). If it uses intents after all, step 2 comes last.
 //
 // # Why it is safe
 //

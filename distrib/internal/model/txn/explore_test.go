@@ -136,7 +136,7 @@ var scenarios = []scenario{
 	{
 		name:    "a reader with intents",
 		clients: [][]call{{{keys: "xy"}}, {{keys: "xy", writes: "xy"}}, {{kind: put, writes: "y"}}},
-		reaches: "A:ok A:conflict B:ok C:ok",
+		reaches: "A:--- A:BB- A:BC- A:conflict B:ok C:ok",
 	},
 	{
 		name:    "a reused slot that is retired, raised and reaped",

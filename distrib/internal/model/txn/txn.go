@@ -2,6 +2,7 @@ package txn
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -42,9 +43,15 @@ type Request struct {
 	// only its last call counts. It must not modify the records. If it returns an error, nothing is
 	// written. Snapshot and Try return that error only if the records were consistent.
 	Decide func(reads []Read) ([]Write, error)
-	// KeepKeys makes an attempt without writes leave its intents, unless it is Retried. Other
-	// operations then wait for their grace period, so the caller's next transaction goes first.
-	KeepKeys bool
+	// Keeps, if not nil, selects the keys on which an attempt without writes leaves its intents,
+	// unless it is Retried. Other operations then wait for their grace period, so the caller's next
+	// transaction goes first. It is called after Decide, with an index in Keys.
+	Keeps func(key int) bool
+}
+
+// IsReadOnly reports whether q may write no key.
+func (q *Request) IsReadOnly() bool {
+	return !slices.ContainsFunc(q.Keys, func(k Key) bool { return k.MayWrite })
 }
 
 // Key is a key of a transaction.
@@ -76,7 +83,7 @@ type Result struct {
 	// AlreadyApplied means that another request with the same ID has applied the writes. Any call
 	// of Decide is then void.
 	AlreadyApplied bool
-	// KeptKeys means that the intents remain; see Request.KeepKeys.
+	// KeptKeys means that intents remain; see Request.Keeps.
 	KeptKeys bool
 }
 

@@ -301,7 +301,7 @@ func (e *explorer) checkAnswer(s *state, client int, p *position) {
 			answer = "conflict"
 		}
 		s.excluded |= c.bit()
-	case c.kind == snapshot:
+	case c.isRead():
 		answer = strings.ReplaceAll(string(p.decision.read[:]), "\x00", "-")
 		e.require(slices.Contains(e.sets.items[s.existed[client]], p.decision.read.member()), "a read has returned values that did not exist during the call")
 	case p.result.AlreadyApplied:
@@ -421,7 +421,7 @@ func (e *explorer) clientSteps(s *state, client int, emit func(step)) {
 			if m == 0 || e.execute(m, s.registers[msg.register]).reply == 0 {
 				continue
 			}
-			if p.call.kind == snapshot { // it begins as late as possible
+			if p.call.isRead() { // it begins as late as possible
 				s.existed[client] = e.with(s.existed[client], s.serial.only(p.call.keys).member())
 			}
 			e.moveTo(s, client, e.afterReply(at, i, e.deliver(s, m)))

@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -122,18 +121,25 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 	x.reserve = q.Reserve
 	request := q.Request
 	request.Decide = limitWrites(q.Decide)
-	if q.Turn == 0 && !slices.ContainsFunc(q.Keys, func(k protocol.Key) bool { return k.MayWrite }) {
-		for range snapshotAttempts {
-			if r, err := protocol.Snapshot(x.execute, &request); !errors.Is(err, protocol.ErrConflict) {
-				return Result{Result: r}, err
-			}
-			c.conflicts.Add(1)
+	switch {
+	case q.Turn != 0:
+		return c.runAttempts(x, &request, q.Turn)
+	case !q.IsReadOnly():
+		return c.runAttempts(x, &request, c.newPriority(began.Earliest))
+	}
+	for n := 1; ; n++ {
+		if r, err := protocol.Snapshot(x.execute, &request); !errors.Is(err, protocol.ErrConflict) || ctx.Err() != nil {
+			return Result{Result: r}, err
+		}
+		c.conflicts.Add(1)
+		if n != snapshotAttempts {
+			continue
+		}
+		// A full disk refuses intents, but must not fail a read.
+		if r, err := c.runAttempts(x, &request, c.newPriority(began.Earliest)); !errors.Is(err, core.ErrDiskFull) {
+			return r, err
 		}
 	}
-	if q.Turn != 0 {
-		return c.runAttempts(x, &request, q.Turn)
-	}
-	return c.runAttempts(x, &request, c.newPriority(began.Earliest))
 }
 
 // newPriority returns the priority of a transaction that began at the given time. Transactions with

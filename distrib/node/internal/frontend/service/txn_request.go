@@ -87,7 +87,10 @@ func (s *Server) txn(ctx context.Context, q *api.TxnRequest, memory *admission.R
 	if err != nil {
 		return nil, t.failure(ctx, err)
 	}
-	t.KeepKeys, t.Turn = q.GetKeepKeys(), q.GetTurn()
+	t.Turn = q.GetTurn()
+	if q.GetKeepKeys() {
+		t.Keeps = func(int) bool { return true }
+	}
 	writes := writesOf(ops)
 	if len(writes) > 0 && t.ID == (distrib.OpID{}) {
 		sequence := s.txnSequences.Get(nil)
