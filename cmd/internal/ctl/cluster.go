@@ -329,6 +329,9 @@ func (a *app) repairCommand() *cobra.Command {
 			"if a replica may have missed a write. Runs on one node after another. --timeout does not\n"+
 			`limit the duration. Exits with 3 if any range could not be repaired.`, 0,
 		func(ctx context.Context, _ []string) error {
+			if request.AcceptLoss {
+				fmt.Fprintln(a.stderr, "warning: if any data is given up, transactions", tornTransactions)
+			}
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			var coverage repairCoverage
 			repair := func(ctx context.Context, c api.ClusterClient, node string) error {

@@ -173,6 +173,7 @@ func (a *app) backupRestoreCommand() *cobra.Command {
 				if result.Lost != nil {
 					o.Warn(describeLoss(result, o.Selection))
 					o.Warn("split counters may have lost shards, and would then have wrong contents")
+					o.Warn("transactions " + tornTransactions)
 				}
 				report = &restoredClusterBackup{result, into}
 				return nil

@@ -23,6 +23,10 @@ import (
 // recoverTimeout is the least time that a node gets to start a recovery.
 const recoverTimeout = 2 * time.Minute
 
+// tornTransactions describes an effect of any loss of data. The lost key may have been the slot
+// with the commit record of a transaction on other keys.
+const tornTransactions = "may be torn, with only some of their writes applied, even in intact ranges"
+
 func (a *app) recoverCommand() *cobra.Command {
 	request := &api.RecoverRequest{}
 	cmd := a.command("recover", "continue after a majority of the replicas or etcd members is lost for good",
@@ -119,6 +123,8 @@ type recoveryReport struct {
 	InterruptedChange string          `json:"interrupted_change,omitempty"`
 	MinVersion        uint64          `json:"min_version"`
 	Ranges            []affectedRange `json:"ranges"`
+	// MayTearTransactions applies to all keys, not only to those in Ranges.
+	MayTearTransactions bool `json:"may_tear_transactions"`
 }
 
 // affectedRange is a token range that has lost a majority of its replicas.
@@ -135,7 +141,7 @@ func recoveryOf(m *api.RecoverResponse, dryRun bool) *recoveryReport {
 	list := func(names []string) []string { return append([]string{}, names...) } // never null in JSON
 	r := &recoveryReport{
 		m.GetNeeded(), dryRun, list(m.GetRemoved()), list(m.GetEmptied()), m.GetNewMetadata(), m.GetInterruptedChange(),
-		m.GetMinVersion(), []affectedRange{},
+		m.GetMinVersion(), []affectedRange{}, len(m.GetRanges()) > 0,
 	}
 	for _, x := range m.GetRanges() {
 		share := (float64(x.GetLast()-x.GetFirst()) + 1) / math.MaxUint64
@@ -185,6 +191,7 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	r.writeRanges(w)
 	fmt.Fprintln(w, "\nIn these ranges, linearizable writes may have been lost too. A lock may be free although a")
 	fmt.Fprintln(w, "client still holds it, or be held by an earlier owner. New fencing versions exceed all earlier ones.")
+	fmt.Fprintf(w, "Transactions %s.\n", tornTransactions)
 }
 
 // writeRanges prints one row for each set of replicas, and of corrupt ones among them.

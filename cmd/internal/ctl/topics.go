@@ -120,8 +120,8 @@ The main results of the other commands have these fields:
   cluster commit, abort
                       op, id, epoch
   cluster recover     needed, dry_run, removed, emptied, new_metadata, interrupted_change,
-                      min_version, ranges; each range has first, last, share, owners,
-                      survivors and corrupt
+                      min_version, may_tear_transactions, ranges; each range has first, last,
+                      share, owners, survivors and corrupt
   backup create       id, state, cluster_id, start, end, keys, bytes, stored_bytes,
                       new_bytes, unavailable, may_lack_hinted_writes
   backup restore      the same, and restored_keys, into, lost (keys and ranges); each range

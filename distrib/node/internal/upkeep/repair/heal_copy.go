@@ -131,7 +131,8 @@ func (r rangeHealer) run(ctx context.Context) error {
 		if err := r.raiseVersions(); err != nil {
 			return err
 		}
-		r.opts.Logger.Warn("accepted the loss of data in a corrupt range", "tokens", fmt.Sprintf("%016x to %016x", bounds.First, bounds.Last))
+		r.opts.Logger.Warn("accepted the loss of data in a corrupt range; transactions may be torn, even in intact ranges",
+			"tokens", fmt.Sprintf("%016x to %016x", bounds.First, bounds.Last))
 	}
 	r.opts.Data.AwaitWrites()
 	*lost.In(r.space) = lost.In(r.space).Without(r.spans)
