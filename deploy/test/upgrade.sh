@@ -86,6 +86,37 @@ verify_collections() {
   done
 }
 
+# pair prints the two keys that the checks of transactions write.
+pair() { redis-cli mget pair/a pair/b | paste -sd ' '; }
+
+# multi A B writes the pair in a Redis transaction on n1.
+multi() { printf '%s\n' multi "set pair/a $1" "set pair/b $2" exec | redis-cli; }
+
+# verify_mset VALUE writes the pair with MSET, which works at every stage.
+verify_mset() {
+  prints '^OK$' redis-cli mset pair/a "$1" pair/b "$1"
+  prints "^$1 $1\$" pair
+}
+
+# refuses_transactions VALUE requires that the cluster refuses transactions, and that they write nothing.
+refuses_transactions() {
+  verify_mset "$1"
+  prints 'EXECABORT.*finalize-upgrade' multi 1 2
+  refuses 'finalize-upgrade' kvctl txn put pair/a 1 put pair/b 2
+  prints "^$1 $1\$" pair
+  say "$1: transactions are refused, and MSET works"
+}
+
+verify_transactions() {
+  verify_mset 50
+  kvctl txn if-value pair/a 50 if-value pair/b 50 put pair/a 30 put pair/b 70
+  refuses 'condition on "pair/a" failed' kvctl txn if-value pair/a 50 put pair/a 0 put pair/b 100
+  prints '^30 70$' pair
+  prints '^OK$' multi 10 90
+  prints '^pair/b.90$' kvctl txn if-value pair/a 10 get pair/b
+  say "finalized: transactions work"
+}
+
 build_old
 prints 'version 0\.3\.0' "$old/kvnode" --version
 export CAMBIUM_ENDPOINT=$addresses
@@ -102,16 +133,21 @@ cp "$work/keys" "$work/old-keys"
 
 replace "$new" 1 2
 reach mixed "14 15 15 14"
+refuses_transactions mixed
 refuses "upgrade them first: n3" kvctl cluster finalize-upgrade
 replace "$new" 3
 reach unfinalized "14 15 15 15"
+refuses_transactions unfinalized
 replace "$old" 1 2 3
 reach rollback "14 14 14 14"
+prints '^unfinalized unfinalized$' pair
+verify_mset rollback
 replace "$new" 3 2 1
 prints . kvctl cluster finalize-upgrade
 reach finalized "15 15 15 15"
 
-within 30 prints '^cambium_cluster_version 15$' curl -fsS 127.0.0.3:7801/metrics
+for i in 1 2 3; do within 30 prints '^cambium_cluster_version 15$' curl -fsS "127.0.0.$i:7801/metrics"; done
+verify_transactions
 stop 3
 refuses "incompatible version" node "$old" 3
 start "$new" 3
@@ -134,3 +170,4 @@ restore "$new" "$new" old-
 within 30 prints '^15 15 15 15$' versions
 restore "$new" "$old" ""
 restore "$old" "$new" ""
+prints '^10 90$' pair
