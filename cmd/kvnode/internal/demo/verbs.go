@@ -113,6 +113,7 @@ The shell runs kvctl's commands for a cluster. A write prints nothing if it succ
   get KEY                     read a key; concurrent writes show up as several values (siblings)
   del KEY                     delete a key
   cas KEY NEW --old OLD       compare-and-swap: write NEW only if the value is OLD
+  txn put A 1 put B 2         write several keys atomically; help txn lists the conditions
   scan                        list the keys and values
   where KEY                   show which nodes store a key
   watch KEY                   print a key whenever it changes, until Ctrl-C
