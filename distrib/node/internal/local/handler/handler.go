@@ -127,6 +127,10 @@ func (h *Handler) MergePage(ctx context.Context, r *core.MergePageRequest) (chan
 	} else {
 		changed, err = h.Data.Copier.MergePage(r.Entries)
 	}
+	// Even tombstones fail once the reserve is gone. A rebuild must then be able to skip this node.
+	if err != nil && h.Disk != nil && h.Disk.Full() {
+		err = fmt.Errorf("%w: %w", err, core.ErrDiskFull)
+	}
 	if err != nil || mutants.Enabled(mutants.SkipPageSync) {
 		return changed, err
 	}

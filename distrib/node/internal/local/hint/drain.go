@@ -30,9 +30,10 @@ type Router interface {
 // therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
 // keys to leave for a later drain. router must not be nil.
 //
-// Drain skips the keys that fail Router.CheckDelivery or that send refuses as damaged, and returns
-// the first such error at the end. It stops at any other error, or when ctx is done. A later call
-// continues with the remaining hints. Only one drain per target runs at a time.
+// Drain skips the keys that fail Router.CheckDelivery or that send refuses because of damage or a
+// full disk, and returns the first such error at the end. It stops at any other error, or when ctx
+// is done. A later call continues with the remaining hints. Only one drain per target runs at a
+// time.
 func (h *Hints) Drain(ctx context.Context, id uint64, router Router, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
 	t := h.ref(id)
 	defer h.unref(t)
@@ -88,7 +89,7 @@ type drainer struct {
 
 	cursor  core.KeysRequest // selects the next page
 	blocked error            // the first error for a key that the drain has skipped
-	damaged int              // the number of keys that a recipient has refused as damaged
+	refused int              // the number of keys that deliverEach has skipped
 }
 
 func (d *drainer) seek(token uint64) {
@@ -134,8 +135,8 @@ func (d *drainer) deliverPage() (core.Page, error) {
 		return page, err
 	}
 	err = d.deliver(page.Entries)
-	if errors.Is(err, core.ErrDamaged) {
-		page.Entries, err = d.deliverAroundDamage(page.Entries)
+	if mayAffectSomeKeys(err) {
+		page.Entries, err = d.deliverEach(page.Entries)
 	}
 	return page, err
 }
@@ -149,18 +150,24 @@ func (d *drainer) deliver(entries []core.PageEntry) error {
 	return d.target.Copier.RemovePage(entries)
 }
 
-// deliverAroundDamage delivers hints one by one, and returns those that the recipient accepted. It
-// fails once the recipient has refused more keys as damaged than fit in a page.
-func (d *drainer) deliverAroundDamage(entries []core.PageEntry) (sent []core.PageEntry, _ error) {
+// mayAffectSomeKeys reports whether the other keys of a refused page may still be deliverable. They
+// may lie outside the damage, or need no recipient whose disk is full.
+func mayAffectSomeKeys(err error) bool {
+	return errors.Is(err, core.ErrDamaged) || errors.Is(err, core.ErrDiskFull)
+}
+
+// deliverEach delivers hints one by one, and returns those that were accepted. It fails once more
+// keys have been refused than fit in a page.
+func (d *drainer) deliverEach(entries []core.PageEntry) (sent []core.PageEntry, _ error) {
 	for i := range entries {
 		switch err := d.deliver(entries[i : i+1]); {
 		case err == nil:
 			sent = append(sent, entries[i])
-		case !errors.Is(err, core.ErrDamaged) || d.damaged == drainKeys:
+		case !mayAffectSomeKeys(err) || d.refused == drainKeys:
 			return nil, err
 		default:
 			d.blocked = cmp.Or(d.blocked, err)
-			d.damaged++
+			d.refused++
 		}
 	}
 	return sent, nil
