@@ -29,8 +29,8 @@ const (
 	MaxValueBytes = 10 << 20
 	// MaxTxnKeys is the maximum number of keys in a transaction.
 	MaxTxnKeys = 256
-	// MaxTxnBytes limits the total size of the values that a transaction writes. It also limits
-	// that of the values that its keys have before.
+	// MaxTxnBytes is the maximum total size, in bytes, of the values that a transaction writes. The
+	// same limit applies to the values that it reads or replaces.
 	MaxTxnBytes = 16 << 20
 
 	// SiblingWarningThreshold is the number of siblings at which nodes and kvctl warn about a key.

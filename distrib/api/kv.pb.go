@@ -2660,12 +2660,11 @@ type TxnRequest struct {
 	// As in PutRequest.
 	Retried bool `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`
 	// Set this in a read-modify-write loop that sends its next transaction at once. If the keys are
-	// contended and nothing is written, the node may then keep holding them for that transaction.
-	// Other operations wait meanwhile, for 100 ms at first and for at most 1.5 s. It needs the
-	// permission to write.
+	// contended and nothing is written, the node may keep holding the keys for that next transaction.
+	// Other operations then wait for up to 1.5 s. The client needs write permission.
 	KeepKeys bool `protobuf:"varint,6,opt,name=keep_keys,json=keepKeys,proto3" json:"keep_keys,omitempty"`
-	// TxnResponse.turn of the loop's previous transaction, or 0. To give up a turn, send it with
-	// items that only read, and without keep_keys.
+	// An opaque token that keeps the loop's priority. Send the latest nonzero TxnResponse.turn, or 0.
+	// To release the keys early, send the token with read-only items and without keep_keys.
 	Turn          uint64 `protobuf:"varint,7,opt,name=turn,proto3" json:"turn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -109,8 +109,9 @@ type KVClient interface {
 	// TxnStatus is like OpStatus, for a transaction. It takes the transaction's request. The
 	// conditions may be omitted, and the values may be empty.
 	TxnStatus(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*OpStatusResponse, error)
-	// Session multiplexes single-key operations and transactions over one stream. Responses arrive in the order in
-	// which the operations complete, and either side may batch several into one message.
+	// Session multiplexes single-key operations and transactions over one stream. Responses arrive
+	// in the order in which the operations complete, and either side may batch several into one
+	// message.
 	//
 	// The response header "cambium-time" holds the cluster's time, in decimal milliseconds since the
 	// Unix epoch. A node with a skewed or unchecked clock omits it. See PutRequest.since.
@@ -318,8 +319,9 @@ type KVServer interface {
 	// TxnStatus is like OpStatus, for a transaction. It takes the transaction's request. The
 	// conditions may be omitted, and the values may be empty.
 	TxnStatus(context.Context, *TxnRequest) (*OpStatusResponse, error)
-	// Session multiplexes single-key operations and transactions over one stream. Responses arrive in the order in
-	// which the operations complete, and either side may batch several into one message.
+	// Session multiplexes single-key operations and transactions over one stream. Responses arrive
+	// in the order in which the operations complete, and either side may batch several into one
+	// message.
 	//
 	// The response header "cambium-time" holds the cluster's time, in decimal milliseconds since the
 	// Unix epoch. A node with a skewed or unchecked clock omits it. See PutRequest.since.

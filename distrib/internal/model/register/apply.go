@@ -28,9 +28,10 @@ const (
 	// does not change the record, and other operations get the verdict Held.
 	Intend
 	// Resolve ends the intent of an attempt that has committed, and stores Value in place of the
-	// versions in Context. Version is the version that the attempt has read.
+	// versions in Context. Version is the version that the attempt has read. The verdict is Done if
+	// Resolve has written the value, and otherwise AlreadyApplied.
 	Resolve
-	// Release ends an attempt's intent without a write.
+	// Release ends an attempt's intent without a write. Its verdict is always AlreadyApplied.
 	Release
 )
 
@@ -63,8 +64,8 @@ type Operation struct {
 	Kind    Kind
 	If      Condition
 	Expect  []byte       // for IfValue and IfWritten
-	Context vclock.Clock // for IfContextDescends
-	Version uint64       // for IfVersion
+	Context vclock.Clock // for IfContextDescends and Resolve
+	Version uint64       // for IfVersion and Resolve
 	Value   distrib.Value
 	Txn     *TxnStep // set exactly for Intend, Resolve and Release
 	// ExpectType is the type of Expect, for IfValue.
@@ -93,7 +94,8 @@ type Operation struct {
 	// Attempt numbers the conditional puts of one read-modify-write loop, from 1. It is zero if the
 	// client does not number them. Under contention, higher numbers go first.
 	Attempt uint32
-	// Relayed means that the operation must not be forwarded, normally because it has been twice.
+	// Relayed means that the operation must not be forwarded, usually because it has already been
+	// forwarded twice.
 	Relayed bool
 	// AllowLargeRecord means that the forwarding node has reserved memory for the key's record. It
 	// rules out the verdict Withheld.
@@ -102,7 +104,7 @@ type Operation struct {
 	// receiving node must not shed it.
 	Continuation bool
 	// IgnoreIntent makes a Get return the record of a held key. The Get is then not linearizable,
-	// because the holder may have committed.
+	// because the transaction may have committed.
 	IgnoreIntent bool
 	// OmitValues removes the bytes of the values from the result. It needs cluster version 15.
 	OmitValues bool
@@ -257,7 +259,8 @@ func withoutValues(record core.Record) core.Record {
 // A tombstone keeps the value's timestamp, so that it loses against a concurrent eventual write
 // under last-write-wins just as the value did.
 //
-// A held key does not expire, because its holder may commit a write that depends on the value.
+// A held key does not expire, because its transaction may commit a write that depends on
+// the value.
 func (v *Value) expire(now int64) (changed bool) {
 	if v.Intent != nil && !mutants.Enabled(mutants.ExpireHeldKey) {
 		return false

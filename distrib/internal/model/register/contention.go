@@ -79,7 +79,7 @@ func (p *Proposer) allArrivedDuringAccept() bool {
 func (p *Proposer) releaseSome(limit int, e *Effects) {
 	n := min(limit, len(p.failed))
 	for _, l := range p.failed[:n] {
-		if p.latest.Intent != nil { // the holder may have committed, so that value may be outdated
+		if p.latest.Intent != nil { // its transaction may have committed and replaced that value
 			e.Results = append(e.Results, l.result)
 			continue
 		}

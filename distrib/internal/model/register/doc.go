@@ -94,8 +94,8 @@
 //
 // # Transactions
 //
-// Package txn builds transactions from three operations: Intend, Resolve and Release. They only
-// read and change Value.Intent and the record, so Paxos treats them like any other operation.
+// Package txn builds transactions from three operations: Intend, Resolve and Release. They
+// change only the Value, so Paxos treats them like any other operation.
 //
 // # Size
 //

@@ -72,8 +72,11 @@ func (v *Value) intend(o *Operation, at distrib.Timestamp) (verdict Verdict, cha
 	if _, err := vclock.NextDot(v.Record, v.actor(), v.LastCounter, vclock.Context(v.Record)); err != nil {
 		return BadContext, false
 	}
-	if trial := *v; len(v.History) >= MaxHistory && !trial.appendHistory(HistoryEntry{Op: o.Txn.ID}, o.Earliest) {
-		return HistoryFull, false
+	if len(v.History) >= MaxHistory && o.Txn.ID != (distrib.OpID{}) {
+		trial := *v
+		if !trial.appendHistory(HistoryEntry{Op: o.Txn.ID}, o.Earliest) {
+			return HistoryFull, false
+		}
 	}
 	intent := o.Txn.Intent
 	intent.Time, intent.KeyVersion = at, v.Version

@@ -37,7 +37,9 @@ type Attempt struct {
 // errSeenBefore means that a key's history has the request's ID, or may have had it.
 var errSeenBefore = errors.New("the operation ID may have been used")
 
-// Try runs one attempt of a transaction in a slot.
+// Try runs one attempt of a transaction in a slot, and updates the slot. After ErrConflict, the
+// caller may retry. After an *UnknownError, the transaction may have committed. After any other
+// error, this attempt has written nothing.
 func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	id := slot.Attempts.Next()
 	if err := slot.learnVersion(r, id); err != nil {
@@ -81,7 +83,7 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	if len(writes) == 0 {
 		return q.endWithoutWrites(r, releases, result, refusal)
 	}
-	steps := releases
+	steps := slices.Clone(releases)
 	for i, w := range writes {
 		steps[w.Key] = record[i]
 		result.Time = max(result.Time, record[i].Op.Value.Time)

@@ -40,18 +40,20 @@
 //     are resolved, so that later quorum reads see them.
 //
 // Every linearizable operation on a held key waits for step 4. A node that has waited long enough
-// settles the intent: it moves the slot past the intent's version, which aborts the attempt unless
-// that has committed (Verdict). It then resolves or releases the key (End).
+// pushes the attempt: it moves the slot past the intent's version, which aborts the attempt unless
+// that has committed (Abort). It then resolves or releases the key (End).
 //
-// A transaction that only reads needs no intents. It reads all keys twice, and succeeds if none has
-// changed (Snapshot). If it uses intents after all, step 2 comes last.
+// A transaction that only reads first tries Snapshot, which reads all keys twice and succeeds if
+// none has changed. After repeated conflicts, the caller falls back to Try. If it uses intents
+// after all, step 2 comes last.
 //
 // # Why it is safe
 //
-// A register executes a message at any later time, any number of times, or never.
+// A register may execute a message at any later time, any number of times, or never.
 //
-//  1. A slot's version never returns (claim 12 in package register), and steps 3 and Verdict both
-//     move it. At most one of them succeeds, so the verdict on an attempt is final without a clock.
+//  1. A slot's version never decreases (claim 12 in package register). Step 3 and Abort both raise
+//     it, on the condition that it is unchanged. At most one of them succeeds, so an attempt's
+//     outcome is final without a clock.
 //  2. An intent ends only after its slot has moved, or if its coordinator will never commit. An
 //     attempt that commits therefore holds all of its keys, unchanged since step 1, at step 3. That
 //     moment lies between the request and the reply, so transactions are strictly serializable.
@@ -60,8 +62,8 @@
 //  4. A delayed Intend cannot repeat a write, because the write has raised the key's version above
 //     the one in the commit record.
 //  5. Each written key records the transaction's operation ID in its history, as for a put. Intend
-//     and Status check that history only while no other attempt holds the key, so at most one
-//     attempt commits.
+//     and Status conclude that the ID is absent only while no other attempt holds the key. At most
+//     one attempt therefore commits.
 //  6. A key's version grows with each write. If both reads of a snapshot agree, all keys had those
 //     records at the moment between them.
 //

@@ -20,7 +20,7 @@ import (
 //   - A step that has been sent is executed at any later time, any number of times, or never.
 //   - Any reply may be an error. A Put may be repeated with Retried, as coord/txn does.
 //   - A client may stop at any point. A step with the verdict Held has not been answered yet.
-//   - Any intent may be settled, even after it has ended, and its End is a step like any other.
+//   - Any intent may be pushed, even after it has ended, and its End is a step like any other.
 //   - If the scenario allows it, values expire, floors raise versions, and registers are reaped.
 type scenario struct {
 	name string
@@ -223,7 +223,7 @@ func newExplorer(sc scenario) (*explorer, state) {
 		scenario: sc,
 		values:   newTable[register.Value](), messages: newTable[*message](), replies: newTable[Reply](),
 		positions: newTable[*position](), held: newTable[heldKey](), sets: newTable[[]id](),
-		executions: map[[2]id]execution{}, settlements: map[[2]id]settlement{}, heldIn: map[[2]id]id{}, unions: map[[2]id]id{},
+		executions: map[[2]id]execution{}, pushments: map[[2]id]pushment{}, heldIn: map[[2]id]id{}, unions: map[[2]id]id{},
 		afterReplies: map[[3]id]id{}, firstOf: map[id]id{}, reached: map[outcome]bool{},
 	}
 	e.sets.ids["[]"] = 0

@@ -30,7 +30,7 @@ func TestCommitRecordEncoding(t *testing.T) {
 		want = append(binary.AppendUvarint(append(want, 1, record[i].Key[0]), uint64(len(op))), op...)
 	}
 	require.Equal(t, want, record.encode())
-	got, err := DecodeCommitRecord(want)
+	got, err := decodeCommitRecord(want)
 	require.NoError(t, err)
 	require.Equal(t, record, got)
 }
@@ -40,7 +40,7 @@ func TestTruncatedCommitRecord(t *testing.T) {
 	b := record.encode()
 	for cut := 1; cut < len(b); cut++ {
 		if cut != len(record[:1].encode()) {
-			_, err := DecodeCommitRecord(b[:cut])
+			_, err := decodeCommitRecord(b[:cut])
 			require.Error(t, err, "truncated to %d of %d bytes", cut, len(b))
 		}
 	}
@@ -51,11 +51,11 @@ func TestTruncatedCommitRecord(t *testing.T) {
 func FuzzCommitRecord(f *testing.F) {
 	f.Add(sampleRecord().encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		first, err := DecodeCommitRecord(b)
+		first, err := decodeCommitRecord(b)
 		if err != nil {
 			return
 		}
-		second, err := DecodeCommitRecord(first.encode())
+		second, err := decodeCommitRecord(first.encode())
 		require.NoError(t, err)
 		require.Equal(t, first.encode(), second.encode())
 	})

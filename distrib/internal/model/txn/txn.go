@@ -90,11 +90,11 @@ type Result struct {
 // After these errors the attempt has written nothing, and never will.
 var (
 	// ErrConflict means that another operation has interfered, and a new attempt may succeed.
-	ErrConflict = errors.New("other operations on the keys kept aborting the transaction")
+	ErrConflict = errors.New("other operations on the keys kept aborting the transaction; retry, or use fewer contended keys")
 	// ErrCancelled means that no request with this ID will be applied.
-	ErrCancelled = errors.New("the transaction was aborted by a status query or by the rejection of another attempt, and will never be applied")
+	ErrCancelled = errors.New("the transaction was aborted by a status query or by the rejection of another request with its ID, and will never be applied")
 	// ErrIDReused means that a different write has been applied under this ID.
-	ErrIDReused = errors.New("a write with this operation ID and other keys, values or conditions has been applied")
+	ErrIDReused = errors.New("the operation ID was already used for a write with different keys, values or conditions; use a new ID")
 
 	errNoCounter = errors.New("a write with an invalid context has used up the version counter of a key")
 )

@@ -17,7 +17,7 @@ type state struct {
 	registers [numRegisters]id
 	clients   [maxClients]id // positions; zero after the last call
 	sent      id             // the set of messages that can be executed
-	intents   id             // the set of intents that have ever been stored, and so can be settled
+	intents   id             // the set of intents that have ever been stored, and so can be pushed
 	raises    uint8          // how often a floor may still raise a version
 	reaps     uint8          // how many registers may still be reaped
 
@@ -52,8 +52,8 @@ type execution struct {
 	applied bool
 }
 
-// settlement is the result of Verdict on a slot.
-type settlement struct {
+// pushment is the result of Abort on a slot.
+type pushment struct {
 	slot id
 	end  id // the message from End
 }
@@ -71,7 +71,7 @@ type explorer struct {
 	sets      table[[]id]
 
 	executions   map[[2]id]execution
-	settlements  map[[2]id]settlement
+	pushments    map[[2]id]pushment
 	heldIn       map[[2]id]id
 	unions       map[[2]id]id
 	afterReplies map[[3]id]id
@@ -175,20 +175,20 @@ func (e *explorer) heldKey(s *state, key int) id {
 	})
 }
 
-// settle returns what Verdict and End would do about an intent.
-func (e *explorer) settle(s *state, held id) settlement {
+// push returns what Abort and End would do about an intent.
+func (e *explorer) push(s *state, held id) pushment {
 	h := e.held.items[held]
 	slot := s.registers[h.slot]
-	return memo(e.settlements, [2]id{held, slot}, func() settlement {
-		_, err := Verdict(func(...Step) []Reply { return []Reply{e.replies.items[e.lost]} }, h.intent)
+	return memo(e.pushments, [2]id{held, slot}, func() pushment {
+		_, err := Abort(func(...Step) []Reply { return []Reply{e.replies.items[e.lost]} }, h.intent)
 		e.require(err != nil, "a verdict needs no reply")
-		record, err := Verdict(func(steps ...Step) []Reply {
+		record, err := Abort(func(steps ...Step) []Reply {
 			x := e.execute(e.message(steps[0], decision{}), slot)
 			slot = x.next
 			return []Reply{e.replies.items[x.reply]}
 		}, h.intent)
 		e.require(err == nil, "a verdict has failed")
-		return settlement{slot, e.message(record.End(h.intent.Attempt, []byte(registerName(h.key))), decision{})}
+		return pushment{slot, e.message(record.End(h.intent.Attempt, []byte(registerName(h.key))), decision{})}
 	})
 }
 
@@ -337,9 +337,9 @@ func (e *explorer) check(s *state) {
 		stored := valueOf(e.values.items[value].Record)
 		e.require(stored < 'A' || s.wrote>>(stored-'A')&1 != 0, "a record has a value that is not committed")
 		if held := e.heldKey(s, key); held != 0 {
-			value = e.execute(e.settle(s, held).end, value).next
+			value = e.execute(e.push(s, held).end, value).next
 		}
-		e.require(valueOf(e.values.items[value].Record) == s.serial[key], "a key, once settled, differs from the serial execution")
+		e.require(valueOf(e.values.items[value].Record) == s.serial[key], "a key, once pushed, differs from the serial execution")
 	}
 }
 
@@ -352,7 +352,7 @@ func (e *explorer) learnVerdicts(s *state) {
 		}
 	}
 	for _, held := range e.sets.items[s.intents] {
-		if result := e.settle(s, held); result.slot == s.registers[e.held.items[held].slot] {
+		if result := e.push(s, held); result.slot == s.registers[e.held.items[held].slot] {
 			s.sent = e.with(s.sent, result.end)
 		}
 	}
@@ -386,7 +386,7 @@ func (e *explorer) successors(s *state, visit func(*state, step)) {
 		emit(step{what: "execute without a reply", message: m})
 	}
 	for _, held := range e.sets.items[s.intents] {
-		slot, result := e.held.items[held].slot, e.settle(s, held)
+		slot, result := e.held.items[held].slot, e.push(s, held)
 		next.registers[slot] = result.slot
 		emit(step{what: "abort the attempt in", subject: slot})
 	}

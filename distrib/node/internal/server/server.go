@@ -303,8 +303,8 @@ func (s *Server) connectComponents() (err error) {
 	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.StoreMonitor.check(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
-		Slow:   func() bool { return s.StoreMonitor.Speed().Slow },
-		Settle: func(key []byte, intent *register.Intent, done func(error)) { s.Txn.Settle(key, intent, done) },
+		Slow: func() bool { return s.StoreMonitor.Speed().Slow },
+		Push: func(key []byte, intent *register.Intent, done func(error)) { s.Txn.Push(key, intent, done) },
 	})
 	s.Txn = txn.New(txn.Options{Linear: s.Linear, Time: s.Time, Incarnation: s.actorEpochs.StartID(), Topology: s.Topology})
 	s.Quorum = quorum.New(rt, quorum.Options{

@@ -87,10 +87,10 @@ type Options struct {
 	StoredBytes func(key []byte) int
 	// Slow, if not nil, reports whether this node's store is much slower than those of the others.
 	Slow func() bool
-	// Settle ends the intent on a key, and aborts its attempt unless that has committed. It must
+	// Push ends the intent on a key, and aborts its attempt unless that has committed. It must
 	// not block, and must call done exactly once, after it has returned. Only a cluster without
 	// transactions can do without it.
-	Settle func(key []byte, intent *register.Intent, done func(error))
+	Push func(key []byte, intent *register.Intent, done func(error))
 }
 
 // Coordinator executes linearizable operations on behalf of one node.

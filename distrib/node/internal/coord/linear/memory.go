@@ -57,8 +57,9 @@ func (o *linearizableOp) admit() (err error) {
 // sender has reserved memory for a large stored record, so it must fit. Each peer bounds only its
 // own continuations, so together they may use about twice the limit on bytes.
 //
-// The operations that wait for a held key keep their memory. The steps that end its transaction
-// must therefore not depend on it, and an Intend gets only its key's share.
+// Operations that wait for a held key keep their memory. A Resolve, a Release or an operation on a
+// slot is therefore exempt from the rule for large records, or the waiters could block it. An
+// Intend on a large record is never spared.
 func (o *linearizableOp) isSpared(bytes int) bool {
 	if !o.allowance.Held() && !o.op.Continuation {
 		return false

@@ -153,7 +153,8 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	case op.Kind == register.OpStatus && op.ID == (distrib.OpID{}):
 		return nil, fmt.Errorf("%s %q: the operation ID is missing", o.verb(), key)
 	}
-	// The operation must execute at a timestamp later than Since. A Resolve brings its own.
+	// The operation must execute at a timestamp later than Since. A Resolve already carries its
+	// commit timestamp, so a rejected Since must not fail it.
 	if err := c.opts.HLC.Observe(op.Since); err != nil && op.Kind != register.Resolve {
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
@@ -359,7 +360,7 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 	r.Op = o.id
 	switch {
 	case r.Verdict == register.Held:
-		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, heldError(cmp.Or(o.cancelCause, end.settleErr))))
+		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, heldError(cmp.Or(o.cancelCause, end.pushErr))))
 	case r.Outcome == register.OK:
 		o.finish(newResult(*r), nil)
 	case r.Outcome == register.Failed && r.Verdict == register.Aborted:

@@ -83,7 +83,7 @@ type actions struct {
 	forwards     []*linearizableOp // operations to forward to forwardTo
 	forwardTo    uint64
 	unresponsive []uint64         // nodes whose replies timed out
-	settle       *register.Intent // the intent to settle, or nil
+	push         *register.Intent // the intent to push, or nil
 	// notifyInline is set if the goroutine is delivering a peer's reply, so it may run the callers'
 	// callbacks itself. Any other goroutine may be one of those callers.
 	notifyInline bool
@@ -95,8 +95,8 @@ type completion struct {
 	result   register.Result
 	owners   []ring.Replica
 	replicas []coordinator.ReplicaState // set only if the outcome is not OK
-	// settleErr is why the intent of the verdict Held has not ended.
-	settleErr error
+	// pushErr is why the intent of the verdict Held has not ended.
+	pushErr error
 }
 
 // tooLarge reports whether the proposer or an owner has refused the operation for the key's size.
@@ -366,8 +366,8 @@ func (kp *keyProposer) run(w *actions) {
 		o.forwardWithdrawn(w.forwardTo)
 	}
 	c.ReportUnresponsive(w.unresponsive)
-	if intent := w.settle; intent != nil {
-		c.opts.Settle(kp.key, intent, func(err error) { kp.onSettled(intent, err) })
+	if intent := w.push; intent != nil {
+		c.opts.Push(kp.key, intent, func(err error) { kp.onPushed(intent, err) })
 	}
 }
 
@@ -378,7 +378,7 @@ func notifyAll(ends []completion) {
 }
 
 // onTimer sends, resends or abandons calls that are due. It also ends a backoff, a turn or a
-// holdback, releases failed compare-and-swaps, and settles an intent.
+// holdback, releases failed compare-and-swaps, and pushes an intent.
 func (kp *keyProposer) onTimer() {
 	var w actions
 	var lost []register.Send
@@ -423,7 +423,7 @@ func (kp *keyProposer) onTimer() {
 	if !kp.turn.until.IsZero() && !now.Before(kp.turn.until) {
 		kp.enqueue(&w, kp.c.opts.HLC.Tick(), kp.turn.end()...)
 	}
-	w.settle = kp.waiting.onTimer(now)
+	w.push = kp.waiting.onTimer(now)
 	if !kp.holdback.until.IsZero() && !now.Before(kp.holdback.until) {
 		w.completions = append(w.completions, kp.holdback.onTimer(now, kp.ops)...)
 	}

@@ -19,7 +19,7 @@ import (
 //  2. When a Resolve or a Release arrives, the waiting operations follow it into the same round.
 //     Those on this key alone go first, because they delay no other. The oldest Intend then takes
 //     the key, and the others get the verdict Held again.
-//  3. If the holder's grace period ends first, this node settles the intent (Options.Settle), which
+//  3. If the intent's grace period ends first, this node pushes its attempt (Options.Push), which
 //     sends that Resolve or Release. The operations keep their places meanwhile.
 //  4. An older transaction does not wait for the grace period of a younger one. That prevents
 //     deadlocks, as in wound-wait (Rosenkrantz et al., "System Level Concurrency Control for
@@ -27,25 +27,25 @@ import (
 //  5. A transaction whose coordinator does not respond has no grace period, and goes last. The
 //     intents that a dead node has queued would otherwise hold the key one after another.
 //
-// An operation on one key thus waits for one holder, and every transaction eventually becomes the
-// oldest. Times affect only progress, because it is always safe to settle an intent.
+// An operation on one key thus waits for only one transaction, and every transaction eventually
+// becomes the oldest. Times affect only progress, because it is always safe to push an attempt.
 type waiting struct {
-	ops      []completion
-	holder   *register.Intent // as of the latest verdict; nil once it has been settled
-	settleAt time.Time        // when to settle holder; zero once that has begun
-	settling int              // the calls of Options.Settle in flight
+	ops     []completion
+	intent  *register.Intent // as of the latest verdict; nil once it has been pushed
+	pushAt  time.Time        // when to push intent; zero once that has begun
+	pushing int              // the calls of Options.Push in flight
 }
 
 // wait makes an operation with the verdict Held wait. stamp is the hybrid logical clock's time.
 func (kp *keyProposer) wait(stamp distrib.Timestamp, end completion) {
-	q, holder, now := &kp.waiting, end.result.Intent, kp.c.Clock.Now()
-	if q.holder == nil || holder.Attempt != q.holder.Attempt {
-		age := time.Duration(max(stamp.Millis()-holder.Time.Millis(), 0)) * time.Millisecond
-		q.holder, q.settleAt = holder, now.Add(holder.Grace-age)
+	q, intent, now := &kp.waiting, end.result.Intent, kp.c.Clock.Now()
+	if q.intent == nil || intent.Attempt != q.intent.Attempt {
+		age := time.Duration(max(stamp.Millis()-intent.Time.Millis(), 0)) * time.Millisecond
+		q.intent, q.pushAt = intent, now.Add(intent.Grace-age)
 	}
-	isOlder := end.op.Kind == register.Intend && end.priority() <= holder.Priority && !end.isAbandoned()
-	if !q.settleAt.IsZero() && (isOlder || kp.c.isUnresponsive(holder.Coordinator)) {
-		q.settleAt = now
+	isOlder := end.op.Kind == register.Intend && end.priority() <= intent.Priority && !end.isAbandoned()
+	if !q.pushAt.IsZero() && (isOlder || kp.c.isUnresponsive(intent.Coordinator)) {
+		q.pushAt = now
 	}
 	q.ops = append(q.ops, end)
 }
@@ -67,24 +67,24 @@ func (o *linearizableOp) priority() uint64 {
 	return 0
 }
 
-func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.settling > 0 }
+func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.pushing > 0 }
 
 // due returns when onTimer has work to do, or zero.
 func (q *waiting) due() time.Time {
 	if len(q.ops) == 0 {
 		return time.Time{}
 	}
-	return q.settleAt
+	return q.pushAt
 }
 
-// onTimer returns the intent that the caller must settle now, or nil.
+// onTimer returns the intent that the caller must push now, or nil.
 func (q *waiting) onTimer(now time.Time) *register.Intent {
 	if due := q.due(); due.IsZero() || now.Before(due) {
 		return nil
 	}
-	q.settleAt = time.Time{}
-	q.settling++
-	return q.holder
+	q.pushAt = time.Time{}
+	q.pushing++
+	return q.intent
 }
 
 // isEndingIntent reports whether the proposer has a Resolve or a Release to execute.
@@ -141,18 +141,18 @@ func (kp *keyProposer) stopWaiting(w *actions) (list []*linearizableOp) {
 	return append(list, abandoned...)
 }
 
-// onSettled resumes or fails the operations that still wait for the intent. They exist after a
+// onPushed resumes or fails the operations that still wait for the intent. They exist after a
 // success if another node has executed the Resolve or the Release.
-func (kp *keyProposer) onSettled(intent *register.Intent, err error) {
+func (kp *keyProposer) onPushed(intent *register.Intent, err error) {
 	var w actions
 	kp.mu.Lock()
 	q := &kp.waiting
-	q.settling--
-	if q.holder != nil && q.holder.Attempt == intent.Attempt {
-		q.holder = nil
+	q.pushing--
+	if q.intent != nil && q.intent.Attempt == intent.Attempt {
+		q.intent = nil
 		if err != nil {
 			for _, end := range q.ops {
-				end.settleErr = err
+				end.pushErr = err
 				w.completions = append(w.completions, end)
 			}
 			q.ops = nil
@@ -163,7 +163,7 @@ func (kp *keyProposer) onSettled(intent *register.Intent, err error) {
 }
 
 // heldError returns the cause for an operation that has stopped waiting. It does not wrap why,
-// which may describe an operation on the holder's slot.
+// which may describe an operation on the transaction's slot.
 func heldError(why error) error {
-	return fmt.Errorf("a transaction holds the key and could not be ended: %v", why) //nolint:errorlint // see above
+	return fmt.Errorf("stopped waiting for a transaction that holds the key: %v", why) //nolint:errorlint // see above
 }

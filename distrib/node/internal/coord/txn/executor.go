@@ -56,15 +56,16 @@ func (c *Coordinator) goBackground(timeout time.Duration, f func(*executor)) {
 // batch is the state of one call of execute.
 type batch struct {
 	*executor
-	steps   []protocol.Step
-	replies []protocol.Reply
-	bytes   int   // of the records in the replies
-	short   bool  // reserve has refused them
-	failure error // why the steps that remain are pointless
+	steps       []protocol.Step
+	replies     []protocol.Reply
+	bytes       int   // of the records in the replies
+	outOfMemory bool  // reserve has refused them
+	failure     error // why the steps that remain are pointless
 }
 
-// execute runs the steps, and repeats those that are worth it until the context is done. A Release
-// then continues in the background. A Resolve does not, because its memory is no longer reserved.
+// execute runs the steps, and retries those that shouldRetry selects until the context is done. A
+// failed Release then continues in the background. A failed Resolve does not, because its memory is
+// no longer reserved.
 func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 	b := &batch{executor: x, steps: steps, replies: make([]protocol.Reply, len(steps))}
 	pending := make([]int, len(steps))
@@ -74,7 +75,7 @@ func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
 		b.run(pending)
 		before := len(pending)
-		pending = slices.DeleteFunc(pending, func(i int) bool { return !b.shouldRepeat(i) })
+		pending = slices.DeleteFunc(pending, func(i int) bool { return !b.shouldRetry(i) })
 		if len(pending) == 0 || b.failure != nil || x.ctx.Err() != nil || (x.background && delay > minRetryDelay) {
 			break
 		}
@@ -84,7 +85,7 @@ func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 		}
 		_ = sched.Sleep(x.ctx, x.c.opts.Linear.Scheduler, delay) // run checks the context
 	}
-	if b.short && b.failure == nil {
+	if b.outOfMemory && b.failure == nil {
 		b.failure = &core.WithheldError{Bytes: b.bytes}
 	}
 	var cleanup []protocol.Step
@@ -97,7 +98,7 @@ func (x *executor) execute(steps ...protocol.Step) []protocol.Reply {
 		}
 	}
 	if len(cleanup) > 0 {
-		x.c.goBackground(settleTimeout, func(x *executor) { x.execute(cleanup...) })
+		x.c.goBackground(pushTimeout, func(x *executor) { x.execute(cleanup...) })
 	}
 	return b.replies
 }
@@ -125,7 +126,7 @@ func (b *batch) run(indexes []int) {
 		switch {
 		case len(results) > 0:
 			e := <-results
-			b.record(e.index, e.result, e.err)
+			b.storeReply(e.index, e.result, e.err)
 			finished++
 		case started < len(indexes) && stop != nil:
 			results <- ended{indexes[started], nil, stop}
@@ -146,8 +147,8 @@ func (b *batch) run(indexes []int) {
 	}
 }
 
-// record stores the result of one execution of a step.
-func (b *batch) record(i int, r *linear.Result, err error) {
+// storeReply stores the result of one execution of a step.
+func (b *batch) storeReply(i int, r *linear.Result, err error) {
 	reply := &b.replies[i]
 	if err == nil {
 		*reply = protocol.Reply{Result: r.Result}
@@ -165,7 +166,7 @@ func (b *batch) record(i int, r *linear.Result, err error) {
 	if errors.Is(err, linear.ErrCancelled) {
 		reply.Outcome, reply.Verdict = register.Failed, register.Aborted
 	}
-	if kind := b.steps[i].Op.Kind; (kind == register.Get || kind == register.Intend) && !b.shouldRepeat(i) && b.failure == nil {
+	if kind := b.steps[i].Op.Kind; (kind == register.Get || kind == register.Intend) && !b.shouldRetry(i) && b.failure == nil {
 		b.failure = err
 	}
 }
@@ -181,8 +182,8 @@ func (b *batch) countRecord(reply *protocol.Reply) {
 	if b.bytes > distrib.MaxTxnBytes {
 		b.failure = ErrTooLarge
 	}
-	b.short = b.short || b.failure != nil || !b.reserve(b.bytes)
-	if b.short {
+	b.outOfMemory = b.outOfMemory || b.failure != nil || !b.reserve(b.bytes)
+	if b.outOfMemory {
 		reply.Record = nil
 	}
 }
@@ -190,9 +191,10 @@ func (b *batch) countRecord(reply *protocol.Reply) {
 // readsValues reports whether the caller needs the values in the replies.
 func (b *batch) readsValues() bool { return !b.steps[0].Op.OmitValues }
 
-// shouldRepeat reports whether to execute a step again. A client can repeat a transaction that has
-// failed, so only a step that leaves it in doubt is repeated after an outage.
-func (b *batch) shouldRepeat(i int) bool {
+// shouldRetry reports whether to execute a step again. After an outage, it retries a Resolve and a
+// Put with an unknown outcome, and a Release once. After other failures, the client retries the
+// whole transaction.
+func (b *batch) shouldRetry(i int) bool {
 	reply, op := &b.replies[i], &b.steps[i].Op
 	switch {
 	case reply.Err == nil:

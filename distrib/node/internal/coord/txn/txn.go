@@ -30,7 +30,7 @@ const (
 	// The grace period of an attempt lies within these bounds. The upper one limits the time for
 	// which a dead coordinator blocks a key.
 	minGrace, maxGrace = 100 * time.Millisecond, 1500 * time.Millisecond
-	// It allows for graceWrites slow writes, and for twice the age of the transaction.
+	// It is at least graceWrites times the p99 write latency, and twice the transaction's age.
 	graceWrites = 6
 )
 
@@ -44,7 +44,7 @@ var (
 
 // Options configures a Coordinator. All fields are required.
 type Options struct {
-	// Linear executes the steps. Its Options.Settle must call Coordinator.Settle.
+	// Linear executes the steps. Its Options.Push must call Coordinator.Push.
 	Linear *linear.Coordinator
 	Time   *clockoffset.Monitor
 	// Incarnation is as in linear.Options. It makes the node's slots unique.
@@ -59,11 +59,11 @@ type Coordinator struct {
 	clock *hlc.Clock // the timestamps of values
 	slots slotPool
 
-	settling settleTable
-	swept    map[distrib.OpID]*leftover // what the previous call of Sweep has found
+	pushing pushTable
+	swept   map[distrib.OpID]*leftover // what the previous call of Sweep has found
 
-	begun              atomic.Uint64 // see newPriority
-	conflicts, settled atomic.Int64
+	begun             atomic.Uint64 // see newPriority
+	conflicts, pushes atomic.Int64
 }
 
 // New returns a coordinator. linear.Coordinator.Close waits for its background work.
@@ -74,11 +74,11 @@ func New(opts Options) *Coordinator {
 // Stats counts events since the node has started.
 type Stats struct {
 	Conflicts int64 // attempts that this node has repeated
-	Settled   int64 // attempts of any node that this node has aborted or finished
+	Pushes    int64 // attempts that it has tried to abort or finish for a waiting operation
 }
 
 // Stats returns the current counts.
-func (c *Coordinator) Stats() Stats { return Stats{c.conflicts.Load(), c.settled.Load()} }
+func (c *Coordinator) Stats() Stats { return Stats{c.conflicts.Load(), c.pushes.Load()} }
 
 // Request is a transaction that admission control has accepted.
 type Request struct {
@@ -142,9 +142,9 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 	}
 }
 
-// newPriority returns the priority of a transaction that began at the given time. Transactions with
-// equal priorities would keep aborting each other, so it replaces the nanoseconds of a millisecond
-// with the node's ID and a counter.
+// newPriority returns began in Unix nanoseconds, with the digits below one millisecond replaced by
+// a counter and the node's ID. That breaks ties, because transactions with equal priorities would
+// keep aborting each other.
 func (c *Coordinator) newPriority(began time.Time) uint64 {
 	return uint64(began.Truncate(time.Millisecond).UnixNano()) + c.begun.Add(1)%1000*1000 + c.opts.Linear.Self%1000
 }

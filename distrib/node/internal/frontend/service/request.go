@@ -128,10 +128,13 @@ func (s *Server) swapOperation(q *api.CompareAndSwapRequest, key []byte, now tim
 		}
 		op.Value = distrib.Value{Deleted: true, Time: at}
 	}
-	if err := setCondition(&op, q, key); err != nil || op.If != register.Always {
+	if err := setCondition(&op, q, key); err != nil {
 		return op, err
 	}
-	return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
+	if op.If == register.Always {
+		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
+	}
+	return op, nil
 }
 
 // setCondition validates the condition of q, if it has one, and copies it to op.

@@ -82,7 +82,8 @@ func (t *transaction) run(ctx context.Context, decide func() ([]protocol.Write, 
 
 // missingBytes returns the memory without which a transaction has failed with err, or 0.
 func missingBytes(err error) int {
-	if withheld, ok := errors.AsType[*core.WithheldError](err); ok && !errors.Is(err, core.ErrOverloaded) {
+	_, unknown := errors.AsType[*protocol.UnknownError](err)
+	if withheld, ok := errors.AsType[*core.WithheldError](err); ok && !unknown && !errors.Is(err, core.ErrOverloaded) {
 		return withheld.Bytes
 	}
 	return 0
@@ -132,7 +133,7 @@ func (t *transaction) failure(ctx context.Context, err error) *api.Failure {
 			f.Code, f.Reason, f.RetryAfterMs = uint32(m.code), m.reason, 0
 		}
 	}
-	if f.Reason == api.ReasonHistoryExpired && !errors.Is(err, protocol.ErrHistoryExpired) { // the keys still know
+	if f.Reason == api.ReasonHistoryExpired && !errors.Is(err, protocol.ErrHistoryExpired) { // only the slot's history has expired
 		f.Reason = api.ReasonUnavailable
 	}
 	if _, unknown := errors.AsType[*protocol.UnknownError](err); unknown {

@@ -210,7 +210,7 @@ func (t *transaction) response(r txn.Result, mismatch []bool, hasWrites bool) *a
 	return response
 }
 
-// txnStatus aborts a transaction unless it has been applied. It counts as a write.
+// txnStatus aborts a transaction unless it has been applied. It needs write permission.
 func (s *Server) txnStatus(ctx context.Context, q txnStatusRequest, memory *admission.Reservation) (*api.OpStatusResponse, *api.Failure) {
 	t, err := s.parseTxn(ctx, q.TxnRequest, true)
 	t.op = "status of a transaction"

@@ -43,7 +43,7 @@ func fullRegistry() (*prometheus.Registry, *Operations) {
 		SuppressedLogs: func() uint64 { return 3 },
 		Versions:       func() (int64, float64) { return 6, 0.5 },
 		ReplicaReads:   func() int64 { return 5 },
-		Transactions:   func() Transactions { return Transactions{Conflicts: 1, Settled: 2} },
+		Transactions:   func() Transactions { return Transactions{Conflicts: 1, Pushes: 2} },
 		RedisFallbacks: func() int64 { return 3 },
 		Watches:        func() Watches { return Watches{Waiters: 1, Targets: 2, Reads: 3, Notifications: 4, Rejected: 5} },
 		ReadReplicas:   func() ReadReplicas { return ReadReplicas{Copies: 1, Bytes: 2, Hits: 3, Refreshes: 4} },

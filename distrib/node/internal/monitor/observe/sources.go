@@ -64,7 +64,7 @@ type ReadReplicas struct {
 }
 
 // Transactions counts the attempts of transactions that did not end in the normal way.
-type Transactions struct{ Conflicts, Settled int64 }
+type Transactions struct{ Conflicts, Pushes int64 }
 
 // Watches describes the watches that wait on a node.
 type Watches struct {
@@ -130,7 +130,7 @@ var (
 	watchesRejected = desc("watches_rejected_total", "Watches rejected at the node's limit.")
 
 	txnConflicts   = desc("txn_conflicts_total", "Attempts of transactions that this node has repeated.")
-	txnSettled     = desc("txn_settled_total", "Attempts of transactions that this node has aborted or finished for a waiting operation.")
+	txnPushes      = desc("txn_pushes_total", "Times that this node has tried to abort or finish a transaction for a waiting operation.")
 	redisFallbacks = desc("redis_non_atomic_commands_total", "Redis commands that ran key by key because of the limits of a transaction, or a full disk.")
 
 	clockOffset = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
@@ -242,7 +242,7 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 	if s.Transactions != nil {
 		t := s.Transactions()
 		count(txnConflicts, t.Conflicts)
-		count(txnSettled, t.Settled)
+		count(txnPushes, t.Pushes)
 	}
 	if s.RedisFallbacks != nil {
 		count(redisFallbacks, s.RedisFallbacks())

@@ -142,7 +142,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	var transactions *txn.Coordinator
 	proposer := linear.New(rt, linear.Options{
 		Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, Time: n.time,
-		Settle: func(key []byte, intent *register.Intent, done func(error)) { transactions.Settle(key, intent, done) },
+		Push: func(key []byte, intent *register.Intent, done func(error)) { transactions.Push(key, intent, done) },
 	})
 	transactions = txn.New(txn.Options{Linear: proposer, Time: n.time, Incarnation: h.Incarnation, Topology: node.Topology})
 	h.Node = handlertest.Proposer(proposer.StartForwarded)

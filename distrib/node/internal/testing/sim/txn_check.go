@@ -18,7 +18,7 @@ import (
 func (w *world) expectTransactions() {
 	for _, name := range []string{
 		"applied", "false condition", "snapshot", "kept its keys", "applied with an unknown outcome", "not applied after an unknown outcome",
-		"applied according to its status", "attempt repeated", "settled by another operation", "slot reaped",
+		"applied according to its status", "attempt repeated", "pushed by another operation", "slot reaped",
 	} {
 		w.expect("transactions", name)
 	}
@@ -58,8 +58,8 @@ func (t *transaction) onResponse(p *process, r *api.SessionResponse) {
 	if p.Txn.Stats().Conflicts > 0 {
 		w.count("transactions", "attempt repeated")
 	}
-	if p.Txn.Stats().Settled > 0 {
-		w.count("transactions", "settled by another operation")
+	if p.Txn.Stats().Pushes > 0 {
+		w.count("transactions", "pushed by another operation")
 	}
 }
 

@@ -170,7 +170,7 @@ func TestUnavailableSlot(t *testing.T) {
 	s.start(via, putRequest(key), func(r *api.SessionResponse) { failure = r.GetFailure() })
 	s.until("the put fails", func() bool { return failure != nil })
 	require.Equal(t, api.Failure_FAILED, failure.Outcome)
-	require.Contains(t, failure.Message, "a transaction holds the key")
+	require.Contains(t, failure.Message, "a transaction that holds the key")
 	down[0].start()
 	s.run(s.now + 10*time.Second)
 	s.call(via, putRequest(key))

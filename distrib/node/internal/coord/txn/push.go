@@ -15,16 +15,16 @@ import (
 const (
 	// SweepInterval is the time between two calls of Sweep.
 	SweepInterval = 5 * time.Second
-	// settleTimeout limits the work to end the intents of one attempt.
-	settleTimeout = 5 * time.Second
+	// pushTimeout limits the work to end the intents of one attempt.
+	pushTimeout = 5 * time.Second
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
 	// record.
 	maxParallelSweeps = 8
 )
 
-// settleTable lists the keys that wait for the verdict on each attempt. They share one read of its
+// pushTable lists the keys that wait for the outcome of each attempt. They share one read of its
 // commit record, which can be large.
-type settleTable struct {
+type pushTable struct {
 	mu      sync.Mutex
 	waiting map[distrib.OpID][]heldKey
 }
@@ -35,7 +35,7 @@ type heldKey struct {
 }
 
 // add reports whether k is the first key of its attempt.
-func (t *settleTable) add(attempt distrib.OpID, k heldKey) (first bool) {
+func (t *pushTable) add(attempt distrib.OpID, k heldKey) (first bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.waiting == nil {
@@ -45,28 +45,29 @@ func (t *settleTable) add(attempt distrib.OpID, k heldKey) (first bool) {
 	return len(t.waiting[attempt]) == 1
 }
 
-func (t *settleTable) take(attempt distrib.OpID) []heldKey {
+func (t *pushTable) take(attempt distrib.OpID) []heldKey {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	defer delete(t.waiting, attempt)
-	return t.waiting[attempt]
+	keys := t.waiting[attempt]
+	delete(t.waiting, attempt)
+	return keys
 }
 
-// Settle implements linear.Options.Settle.
-func (c *Coordinator) Settle(key []byte, intent *register.Intent, done func(error)) {
-	if !c.settling.add(intent.Attempt, heldKey{key, done}) {
+// Push implements linear.Options.Push.
+func (c *Coordinator) Push(key []byte, intent *register.Intent, done func(error)) {
+	if !c.pushing.add(intent.Attempt, heldKey{key, done}) {
 		return
 	}
-	c.settled.Add(1)
-	c.goBackground(settleTimeout, func(x *executor) {
-		record, err := protocol.Verdict(x.execute, intent)
+	c.pushes.Add(1)
+	c.goBackground(pushTimeout, func(x *executor) {
+		record, err := protocol.Abort(x.execute, intent)
 		// One key without a majority must not delay the others.
-		for _, k := range c.settling.take(intent.Attempt) {
+		for _, k := range c.pushing.take(intent.Attempt) {
 			if err != nil {
 				k.done(err)
 				continue
 			}
-			c.goBackground(settleTimeout, func(x *executor) { k.done(x.execute(record.End(intent.Attempt, k.key))[0].Err) })
+			c.goBackground(pushTimeout, func(x *executor) { k.done(x.execute(record.End(intent.Attempt, k.key))[0].Err) })
 		}
 	})
 }
@@ -113,13 +114,13 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 
 // sweep ends the intents of one attempt, and retires its commit record.
 func (c *Coordinator) sweep(ctx context.Context, l *leftover) {
-	ctx, cancel := c.opts.Linear.Scheduler.WithTimeout(ctx, settleTimeout)
+	ctx, cancel := c.opts.Linear.Scheduler.WithTimeout(ctx, pushTimeout)
 	defer cancel()
 	x := c.newExecutor(ctx)
 	x.background = true
 	var ends []protocol.Step
 	if l.intent != nil {
-		record, err := protocol.Verdict(x.execute, l.intent)
+		record, err := protocol.Abort(x.execute, l.intent)
 		if err != nil {
 			return
 		}

@@ -35,8 +35,8 @@ func (c CommitRecord) encode() []byte {
 	return b
 }
 
-// DecodeCommitRecord decodes the value of a slot. The result aliases b.
-func DecodeCommitRecord(b []byte) (record CommitRecord, err error) {
+// decodeCommitRecord decodes the value of a slot. The result aliases b.
+func decodeCommitRecord(b []byte) (record CommitRecord, err error) {
 	for d := (decode.Reader{Rest: b}); len(d.Rest) > 0; {
 		key := d.Take(d.Count(1))
 		op, err := register.DecodeOperation(d.Take(d.Count(1)))
@@ -55,9 +55,9 @@ func advance(slot []byte, version uint64) Step {
 	return Step{slot, op}
 }
 
-// Verdict aborts the attempt of an intent, unless it has committed. It returns the commit record,
+// Abort aborts the attempt of an intent, unless it has committed. It returns the commit record,
 // or nil if the attempt has no write left to resolve. The result stays valid for End.
-func Verdict(r Registers, intent *register.Intent) (CommitRecord, error) {
+func Abort(r Registers, intent *register.Intent) (CommitRecord, error) {
 	step := advance(core.SlotKey(intent.Attempt), intent.SlotVersion)
 	if mutants.Enabled(mutants.AbortLeavesSlot) {
 		step.Op = register.Operation{Kind: register.Get}
@@ -68,13 +68,13 @@ func Verdict(r Registers, intent *register.Intent) (CommitRecord, error) {
 	}
 	for _, s := range reply.Record {
 		if s.Op == intent.Attempt {
-			return DecodeCommitRecord(s.Value.Data)
+			return decodeCommitRecord(s.Value.Data)
 		}
 	}
 	return nil, nil
 }
 
-// End returns the step that ends the intent of an attempt on a key. c is the result of Verdict.
+// End returns the step that ends the intent of an attempt on a key. c is the result of Abort.
 func (c CommitRecord) End(attempt distrib.OpID, key []byte) Step {
 	for _, step := range c {
 		if bytes.Equal(step.Key, key) {
@@ -92,7 +92,7 @@ func Retire(r Registers, slot []byte, isDropped func(key []byte) bool) error {
 		return read.Err
 	}
 	for _, s := range read.Record {
-		record, err := DecodeCommitRecord(s.Value.Data)
+		record, err := decodeCommitRecord(s.Value.Data)
 		if err == nil && len(record) > 0 && !isDropped(record[0].Key) && !mutants.Enabled(mutants.RetireUnfinishedSlot) {
 			err = firstError(r(record...))
 		}
