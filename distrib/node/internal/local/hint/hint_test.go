@@ -365,20 +365,22 @@ func TestOrphansDoNotFailDrain(t *testing.T) {
 	require.NoError(t, h.Scan(3, func([]byte) error { return errors.New("a hint is left") }))
 }
 
-func TestDamagedKeyDelaysOnlyItsHint(t *testing.T) {
-	h := open(t, storetest.NewMem(), 0)
-	for i := range 2 * drainKeys {
-		put(t, h, 3, fmt.Sprint(i), "v")
-	}
-	sent, err := h.Drain(t.Context(), 3, router{}, nil, func(page []core.PageEntry) error {
-		if slices.ContainsFunc(page, func(k core.PageEntry) bool { return string(k.Key) == "7" }) {
-			return core.ErrDamaged
+func TestRefusedKeyDelaysOnlyItsHint(t *testing.T) {
+	for _, refusal := range []error{core.ErrDamaged, core.ErrDiskFull} {
+		h := open(t, storetest.NewMem(), 0)
+		for i := range 2 * drainKeys {
+			put(t, h, 3, fmt.Sprint(i), "v")
 		}
-		return nil
-	})
-	require.ErrorIs(t, err, core.ErrDamaged)
-	require.Equal(t, 2*drainKeys-1, sent)
-	require.Equal(t, map[string]string{"7": "v"}, drain(t, h, 3))
+		sent, err := h.Drain(t.Context(), 3, router{}, nil, func(page []core.PageEntry) error {
+			if slices.ContainsFunc(page, func(k core.PageEntry) bool { return string(k.Key) == "7" }) {
+				return refusal
+			}
+			return nil
+		})
+		require.ErrorIs(t, err, refusal)
+		require.Equal(t, 2*drainKeys-1, sent)
+		require.Equal(t, map[string]string{"7": "v"}, drain(t, h, 3))
+	}
 }
 
 // An undecodable hint stays in the backlog, because only a drain would report it.

@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
@@ -229,4 +230,15 @@ func TestRebuildNeedsSpaceOnlyOnItsNode(t *testing.T) {
 		s.repairAllDirty(t.Context())
 		requireComplete(full)
 	}
+}
+
+// A peer that has lost even its reserve cannot store tombstones either.
+func TestRebuildSkipsPeerWithoutReserve(t *testing.T) {
+	c, disk := newCluster(t, 3), storetest.NewMem()
+	s, source, full := c.start(1), c.start(2), c.startOn(3, memStore{disk})
+	_, err := source.Data.Merge([]byte("k"), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Deleted: true}}}, core.SyncLater)
+	require.NoError(t, errors.Join(err, s.Recovery.SetRebuild(recovery.RebuildFromLive), s.opts.Dirty.MarkRange(wholeRing)))
+	full.Disk, disk.Full = fullDisk{}, true
+	s.tryRebuild(t.Context(), recovery.RebuildFromLive)
+	require.Equal(t, recovery.RebuildNone, s.state().Rebuild)
 }
