@@ -409,7 +409,7 @@ func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionRespo
 			m.Current.Siblings = []*api.Sibling{{OpId: r.GetCompareAndSwap().GetOpId()}}
 		}
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_CompareAndSwap{CompareAndSwap: m}}
-	case "applied", "unapplied", "short", "old-node":
+	case "applied", "unapplied", "short", "no-quorum", "old-node":
 		return fakeTxnResponse(r, word)
 	case "contended":
 		// Another client's write is in flight. A swap always loses to it.

@@ -275,7 +275,8 @@ func (o *operation) onResult(r attemptResult) retry.Step {
 		if f.GetReason() == api.ReasonClockSkew {
 			n.markSuspect()
 		}
-		o.recordCause(n, errors.New(f.GetMessage()))
+		// The outcome of one attempt is not that of the operation.
+		o.recordCause(n, errors.New(strings.TrimSuffix(f.GetMessage(), "; outcome "+f.GetOutcome().String())))
 		if v == retry.Overloaded && f.GetHotKey() {
 			return o.retry.OnHotKey(o.candidateForHotKey(n), retry.After(f), o.deadline-o.client.now())
 		}

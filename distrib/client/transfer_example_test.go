@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,9 @@ import (
 
 // transfer moves an amount from one account to another.
 func transfer(ctx context.Context, c *client.Client, from, to []byte, amount int) error {
+	if bytes.Equal(from, to) {
+		return errors.New("the accounts must differ")
+	}
 	return c.UpdateMany(ctx, [][]byte{from, to}, func(accounts []*client.Item) ([]client.TxnWrite, error) {
 		source, err1 := balance(accounts[0])
 		target, err2 := balance(accounts[1])

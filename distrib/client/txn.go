@@ -14,7 +14,8 @@ import (
 )
 
 // TxnItem is one key of a transaction, with an optional condition and an optional write. An item
-// with neither only reads its key.
+// with neither only reads its key. A transaction that writes returns no values, not even for such
+// an item, so read the keys first or use UpdateMany.
 type TxnItem struct {
 	Key []byte
 	// If, if not nil, is the condition on the key. It cannot use Expected.WrittenBy.
@@ -84,7 +85,7 @@ const (
 func (c *Client) Txn(ctx context.Context, items []TxnItem, o TxnOptions) (*TxnResult, error) {
 	messages, err := c.txnItemsToProto(items)
 	if err = errors.Join(err, checkRetry(o.Retried, o.OpID, o.Since)); err != nil {
-		return nil, invalid(txnName, firstKey(items), err)
+		return nil, invalidTxn(txnName, items, err)
 	}
 	return reissueIfAborted(ctx, c, o.OpID != distrib.OpID{}, func(ctx context.Context) (*TxnResult, error) {
 		op := c.newOperation(txnName, items[0].Key)
@@ -111,7 +112,7 @@ func (c *Client) Txn(ctx context.Context, items []TxnItem, o TxnOptions) (*TxnRe
 
 // TxnStatus is like OpStatus, for a transaction. Pass it the Items, OpID and Since of the
 // transaction's Error. It uses only the keys that the items write, which must be exactly those of
-// the transaction.
+// the transaction. With other keys, it can report Aborted for a transaction that was applied.
 func (c *Client) TxnStatus(ctx context.Context, items []TxnItem, id distrib.OpID, since distrib.Timestamp) (OpStatus, error) {
 	keys := writtenKeys(items)
 	request := &api.TxnRequest{Namespace: c.opts.Namespace, OpId: id[:], Since: uint64(since)}
@@ -123,7 +124,7 @@ func (c *Client) TxnStatus(ctx context.Context, items []TxnItem, id distrib.OpID
 		err = errors.New("no item writes its key; pass the items of the transaction")
 	}
 	if err != nil {
-		return HistoryExpired, invalid(txnStatusName, firstKey(items), err)
+		return HistoryExpired, invalidTxn(txnStatusName, items, err)
 	}
 	status, err := c.queryStatus(ctx, txnStatusName, keys, func(bool) *api.SessionRequest {
 		return &api.SessionRequest{Op: &api.SessionRequest_TxnStatus{TxnStatus: request}}
@@ -131,11 +132,14 @@ func (c *Client) TxnStatus(ctx context.Context, items []TxnItem, id distrib.OpID
 	return status, txnError(err, items)
 }
 
-func firstKey(items []TxnItem) []byte {
-	if len(items) == 0 {
-		return nil
+// invalidTxn is like invalid, but its message names no key.
+func invalidTxn(op string, items []TxnItem, err error) *Error {
+	e := invalid(op, nil, err)
+	e.Message = op + ": " + err.Error()
+	if len(items) > 0 {
+		e.Key = items[0].Key
 	}
-	return items[0].Key
+	return e
 }
 
 func writtenKeys(items []TxnItem) (keys [][]byte) {
@@ -158,7 +162,7 @@ func txnError(err error, items []TxnItem) error {
 		e.Items = slices.Clone(items)
 	case e.Reason == api.ReasonInvalidArgument && strings.Contains(e.Message, unknownOpMessage):
 		e.Reason, e.Suggestion = api.ReasonUpgradeRequired, "upgrade all nodes, and run kvctl cluster finalize-upgrade"
-		e.Message = fmt.Sprintf("%s %q: a node's version has no transactions; outcome %s", e.Op, e.Key, e.Outcome)
+		e.Message = fmt.Sprintf("%s: a node's version has no transactions; outcome %s", e.Op, e.Outcome)
 	}
 	return err
 }

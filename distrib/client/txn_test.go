@@ -13,11 +13,15 @@ import (
 )
 
 // fakeTxnResponse returns the response to a transaction for the script word "applied",
-// "unapplied", "short" or "old-node".
+// "unapplied", "short", "no-quorum" or "old-node".
 func fakeTxnResponse(r *api.SessionRequest, word string) *api.SessionResponse {
 	if word == "old-node" {
 		f := &api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonInvalidArgument,
 			Message: "session: op is not set, or is not supported by this server version"}
+		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}
+	}
+	if word == "no-quorum" {
+		f := &api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonUnavailable, Message: "no quorum; outcome FAILED"}
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}
 	}
 	m := &api.TxnResponse{Applied: word != "unapplied"}
@@ -62,6 +66,19 @@ func TestTxnOutcomes(t *testing.T) {
 			require.Equal(t, c.want, got, "%v", err)
 		})
 	}
+}
+
+func TestErrorHasOneOutcome(t *testing.T) {
+	runSimulated(t, "a failed attempt and a lost one", func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		cl, key := f.open(t, Options{Timeout: time.Second}), []byte("k")
+		nodes := f.order(cl, key)
+		nodes[0].setScript("no-quorum")
+		nodes[1].setScript("hang")
+		_, err := cl.Txn(ctx, []TxnItem{{Key: key, Delete: true}}, TxnOptions{})
+		require.Regexp(t, "no quorum.*; outcome UNKNOWN$", err.Error())
+		require.NotContains(t, err.Error(), "FAILED")
+	})
 }
 
 func TestTransactionsShareSequences(t *testing.T) {

@@ -24,7 +24,7 @@ type TxnWrite struct {
 	Type    distrib.Type
 }
 
-// UpdateMany performs an atomic read-modify-write cycle on several keys. It reads them at one
+// UpdateMany performs an atomic read-modify-write cycle on distinct keys. It reads them at one
 // moment, and calls change with one Item for each key, in the same order. change returns at most
 // one write for each of these keys. UpdateMany applies the writes in a transaction, on the
 // condition that none of the keys has changed, not even one that is only read. Otherwise it calls
@@ -39,11 +39,16 @@ type TxnWrite struct {
 // and Since to TxnStatus. Each attempt gets its own ID, so o must not have an OpID.
 func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*Item) ([]TxnWrite, error), o TxnOptions) error {
 	reads := make([]TxnItem, len(keys))
+	seen := make(map[string]bool, len(keys))
 	for i, key := range keys {
+		if seen[string(key)] {
+			return invalid("update", key, errors.New("the key occurs twice; list each key once"))
+		}
+		seen[string(key)] = true
 		reads[i].Key = key
 	}
 	if o.OpID != (distrib.OpID{}) {
-		return invalid("update", firstKey(reads), errors.New("the option OpID applies only to Txn; retry with Txn and the Items of the error"))
+		return invalidTxn("update", reads, errors.New("the option OpID applies only to Txn; retry with Txn and the Items of the error"))
 	}
 	o.keepKeys = true
 	for items := reads; ; {

@@ -96,8 +96,8 @@ func TestSlotsAreHidden(t *testing.T) {
 
 func testHTTPTransactions(t *testing.T, c httpClient) {
 	type reply struct {
-		Reason, Status string
-		Results        []struct {
+		Reason, Status, Message string
+		Results                 []struct {
 			httpItem
 			Mismatch bool
 			Version  string
@@ -123,7 +123,9 @@ func testHTTPTransactions(t *testing.T, c httpClient) {
 
 	move := fmt.Sprintf(`[{"key": "t/a", "if_context": %q, "value": "2"}, {"key": "t/b", "if_exists": true, "delete": true}]`, a.Context)
 	id = idempotencyKey(time.Now())
-	require.Equal(t, "ABORTED", post(200, "/v1/txn/status", move, id).Status)
+	aborted := post(200, "/v1/txn/status", move, id)
+	require.Equal(t, "ABORTED", aborted.Status)
+	require.Contains(t, aborted.Message, "the same keys")
 	require.Equal(t, api.ReasonAborted, post(409, "/v1/txn", move, id).Reason)
 	post(200, "/v1/txn", move)
 	require.True(t, post(412, "/v1/txn", move).Results[0].Mismatch)

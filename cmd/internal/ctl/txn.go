@@ -15,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/tool/inspect"
 )
 
-const txnHelp = `Applies all writes if all conditions hold. Otherwise it writes nothing and exits with 1.
+const txnHelp = `Applies all writes if all conditions hold, and otherwise none.
 Without writes, it reads all keys at one moment. The clauses may be in any order:
 
   if-value KEY VALUE    the key must have this value
@@ -27,9 +27,16 @@ Without writes, it reads all keys at one moment. The clauses may be in any order
   get KEY               print the key and its value; it cannot be combined with put or del
 
 A transaction has at most 256 keys, each with at most one condition and one write. --ttl and
---expires apply to every put. After exit code 4, repeat the command with the --op and --since
-from the error. That applies it at most once. With --resolve as well, the command instead
-prints the transaction's status, and aborts it if it has not been applied; see kvctl resolve.`
+--expires apply to every put.
+
+The exit code is 0 if all conditions hold, even if a get finds no value, which it notes on
+stderr. It is 1 if a condition fails, 2 for an invalid command, 3 if the transaction has
+failed, and 4 if its outcome is unknown.
+
+After exit code 4, repeat the command with the --op and --since from the error. That applies
+it at most once. With --resolve as well, the command instead prints the transaction's status,
+and aborts it if it has not been applied; see kvctl resolve. The status holds only if the
+clauses write the same keys as the transaction.`
 
 const txnExample = `  kvctl txn if-value alice 100 if-value bob 0 put alice 30 put bob 70
   kvctl txn if-absent email:ada put email:ada user:1 put user:1 Ada
@@ -74,7 +81,7 @@ func (a *app) txnCommand() *cobra.Command {
 			return a.withClient(ctx, func(c *client.Client) error {
 				if w.resolve {
 					status, err := c.TxnStatus(ctx, t.items, o.OpID, o.Since)
-					return a.printStatus(t.items[0].Key, args[1], o.OpID, status, err)
+					return qualifyAborted(status, a.printStatus(t.items[0].Key, args[1], o.OpID, status, err))
 				}
 				r, err := c.Txn(ctx, t.items, o)
 				if err != nil {
@@ -93,16 +100,21 @@ func (a *app) txnCommand() *cobra.Command {
 
 func (a *app) parseTxn(args []string) (*transaction, error) {
 	t := &transaction{}
+	hint := ""
 	for len(args) > 0 {
 		n, ok := txnClauses[args[0]]
 		if !ok {
-			return nil, usagef("unknown clause %q: want if-value, if-absent, if-exists, if-context, put, del or get", args[0])
+			return nil, usagef("unknown clause %q: want if-value, if-absent, if-exists, if-context, put, del or get%s", args[0], hint)
 		}
 		if len(args) <= n {
 			return nil, usagef("the last clause, %s, has %d arguments, want %d", args[0], len(args)-1, n)
 		}
 		if err := a.addClause(t, args[0], args[1:n+1]); err != nil {
 			return nil, err
+		}
+		hint = ""
+		if n == 1 && len(args) > 2 {
+			hint = fmt.Sprintf("; each key needs its own clause: %[1]s %[2]s %[1]s %[3]s", args[0], args[1], args[2])
 		}
 		args = args[n+1:]
 	}
@@ -181,6 +193,16 @@ func suggestTxnRetry(err error) error {
 	return &statusError{code: exitUnknown, err: err, suggestion: suggestion}
 }
 
+// qualifyAborted rewords the error of printStatus for the status Aborted. The cluster looks for the
+// operation ID only in the given keys, so it also reports that status if they are the wrong ones.
+func qualifyAborted(status client.OpStatus, err error) error {
+	if e, ok := errors.AsType[*statusError](err); ok && status == client.Aborted {
+		e.err = errors.New("txn: the transaction was not applied and never will be, but this holds only if these clauses write the same keys")
+		e.suggestion = "compare the keys and the namespace with the original command; only if they are the same, repeat it without --op and --since"
+	}
+	return err
+}
+
 // txnResult is the result of kvctl txn.
 type txnResult struct {
 	Op    string          `json:"op"`
@@ -222,8 +244,16 @@ func (a *app) printTxn(t *transaction, r *client.TxnResult) error {
 		}
 		report.Items = append(report.Items, v)
 	}
-	if err := a.printer(true).Report(report); err != nil || len(mismatches) == 0 {
+	if err := a.printer(true).Report(report); err != nil {
 		return err
 	}
-	return &statusError{code: exitNotFound, err: errors.Join(mismatches...)}
+	if len(mismatches) > 0 {
+		return &statusError{code: exitNotFound, err: errors.Join(mismatches...)}
+	}
+	for _, i := range t.printed {
+		if !report.Items[i].Current.Found {
+			fmt.Fprintf(a.stderr, "get %q: not found\n", t.items[i].Key)
+		}
+	}
+	return nil
 }

@@ -20,8 +20,8 @@ func sendResults[Request interface{ GetKey() []byte }](
 ) {
 	failures := 0
 	var acks []*api.Ack
-	for _, r := range results {
-		if r.GetFailure() != nil {
+	for i, r := range results {
+		if r.GetFailure() != nil || x.checkTypes(requests[i].GetKey(), r.GetGet()) != nil {
 			failures++
 		}
 		acks = append(acks, r.GetGet().GetAnswered()...)
@@ -57,7 +57,7 @@ func readItems[Item, Request any](x *requestState, name string, limit int, conve
 		}
 		var item Item
 		var request Request
-		if err = d.Decode(&item); err == nil {
+		if err = decodeItem(d, body, &item); err == nil {
 			request, err = convert(item)
 		}
 		if err != nil {
@@ -164,7 +164,7 @@ func (x *requestState) batchPut() error {
 		if p := result.GetPut(); p != nil {
 			w.fields(writtenFields{versionTag(p.OpId, p.Dot), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
 		} else {
-			w.fields(failedFields{suggestRetry(failureError(result.GetFailure()), "op_id", q.Retried)})
+			w.fields(failedFields{suggestRetry(failureError(result.GetFailure()), "GET the key", "op_id", q.Retried)})
 		}
 	})
 	return nil

@@ -44,19 +44,20 @@ func Invalid(format string, args ...any) error {
 
 // writeFailure converts the error of a single write.
 func (x *requestState) writeFailure(err error) error {
-	return suggestRetry(errorOf(err), "Idempotency-Key", x.retryID != nil)
+	return suggestRetry(errorOf(err), "GET the key", "Idempotency-Key", x.retryID != nil)
 }
 
-// suggestRetry says how to proceed if the outcome of a write is unknown. carrier is the place in
-// which a request passes an operation ID, and hasID reports whether this request has done so.
-func suggestRetry(e *Error, carrier string, hasID bool) *Error {
+// suggestRetry says how to proceed if the outcome of a write is unknown. read says how to read
+// the written keys. carrier is the place in which a request passes an operation ID, and hasID
+// reports whether this request has done so.
+func suggestRetry(e *Error, read, carrier string, hasID bool) *Error {
 	switch {
 	case e.Reason == api.ReasonHistoryExpired, e.Reason == api.ReasonAborted:
-		e.Suggestion = "GET the key, and decide whether to send a new write"
+		e.Suggestion = read + ", and decide whether to send a new write"
 	case e.Status == statusUnknownOutcome && hasID:
 		e.Suggestion = fmt.Sprintf("the same request with the same %s, which is applied at most once", carrier)
 	case e.Status == statusUnknownOutcome:
-		e.Suggestion = fmt.Sprintf("GET the key; only a write that has an %s from its first attempt is safe to repeat", carrier)
+		e.Suggestion = fmt.Sprintf("%s; only a write that has an %s from its first attempt is safe to repeat", read, carrier)
 	}
 	return e
 }

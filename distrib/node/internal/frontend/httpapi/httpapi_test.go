@@ -175,6 +175,21 @@ var malformedRequests = []struct {
 	{"POST", "/v1/txn", "", `[{"key": "a", "if_value": "", "if_exists": false}]`, 400, "at most one of"},
 	{"POST", "/v1/txn", "", `[{"key": "a", "if_context": ""}]`, 400, "item 0 of the transaction: if_context"},
 	{"POST", "/v1/txn", "", "[" + strings.Repeat(`{"key": "a"},`, distrib.MaxTxnKeys) + "not JSON", 400, "limit of 256 items"},
+	{"POST", "/v1/txn", "", `[{"key": "null"} , {"key": "a", "if_value": null, "value": "x"}]`, 400, `item 1 of the transaction: if_value is null: use \"if_ex`},
+	{"POST", "/v1/txn", "", `[{"key": "a", "if_context": "AA", "if_context": null, "value": "x"}]`, 400, "if_context is null"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "if_exists": null, "value": "x"}]`, 400, "if_exists is null"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "value": null}]`, 400, `\"delete\": true`},
+	{"POST", "/v1/txn", "", `[{"key": "a", "delete": null}]`, 400, "delete is null"},
+	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "context": null}]`, 400, "context is null"},
+	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "op_id": null}]`, 400, "op_id is null"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "value": 5}]`, 400, `transaction: value must be a string, such as \"5\"`},
+	{"POST", "/v1/txn", "", `[{"key": "a", "value": "", "ttl": 30}]`, 400, `ttl must be a string, such as \"30s\"`},
+	{"POST", "/v1/txn", "", `[{"key": "a", "value_base64": "!"}]`, 400, "value_base64 must be a string in base64"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "delete": "yes"}]`, 400, "delete must be true or false"},
+	{"POST", "/v1/txn", "", `[{"key": "a"}, "b"]`, 400, "item 1 of the transaction: want an object"},
+	{"POST", "/v1/txn", "", `[{"key": "a", "ttl": "1s"}]`, 400, "ttl needs a value"},
+	{"POST", "/v1/txn?ttl=3", "", `[{"key": "a"}]`, 400, `\"accept_collections\"]"`},
+	{"GET", "/v1/kv/what?now", "", "", 400, "%3F"},
 	{"POST", "/v1/txn/status", "", `[{"key": "a", "delete": true}]`, 400, "Idempotency-Key is missing"},
 }
 
@@ -197,6 +212,37 @@ func TestMalformedRequests(t *testing.T) {
 
 	items := "[" + strings.Repeat(`{"key": "a"},`, api.MaxBatchKeys) + "not JSON"
 	require.Contains(t, f.serve(t, httptest.NewRequest("POST", "/v1/batch/get", strings.NewReader(items))).Body.String(), "limit of 4096 items")
+}
+
+// collectionKV has a hash in the first of two keys, and fails all transactions on one key.
+type collectionKV struct{ stubKV }
+
+var hashResponse = &api.GetResponse{Siblings: []*api.Sibling{{Type: api.ValueType_HASH}}}
+
+func (*collectionKV) BatchGet(context.Context, *api.BatchGetRequest) (*api.BatchGetResponse, error) {
+	return &api.BatchGetResponse{Results: []*api.SessionResponse{
+		{Result: &api.SessionResponse_Get{Get: hashResponse}}, {Result: &api.SessionResponse_Get{Get: &api.GetResponse{}}},
+	}}, nil
+}
+
+func (*collectionKV) Txn(_ context.Context, q *api.TxnRequest) (*api.TxnResponse, error) {
+	if len(q.Items) == 1 {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return &api.TxnResponse{Applied: true, Results: []*api.TxnResult{{Current: hashResponse}, {Current: &api.GetResponse{}}}}, nil
+}
+
+func TestFailuresOfSeveralKeys(t *testing.T) {
+	f := newFixture()
+	f.Handler = New(Options{KV: &collectionKV{}, Memory: f.memory, Now: time.Now, Logger: slog.New(slog.DiscardHandler)})
+	post := func(target, body string) string {
+		return f.serve(t, httptest.NewRequest("POST", target, strings.NewReader(body))).Body.String()
+	}
+	for _, path := range []string{"/v1/batch/get", "/v1/txn"} {
+		require.Contains(t, post(path, `[{"key": "a"}, {"key": "b"}]`), `"failures":1,`)
+		require.Contains(t, post(path+"?accept_collections=true", `[{"key": "a"}, {"key": "b"}]`), `"failures":0,`)
+	}
+	require.Contains(t, post("/v1/txn", `[{"key": "a", "delete": true}]`), "read the keys")
 }
 
 func TestBodySizes(t *testing.T) {

@@ -5,8 +5,11 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -27,6 +30,68 @@ type (
 		ValueBase64 []byte  `json:"value_base64"`
 	}
 )
+
+// decodeItem decodes the next element of an array into the struct *item. body is the input of d.
+//
+// It refuses null, which package json treats like a missing field. A null condition or context
+// would otherwise make a write unconditional.
+func decodeItem(d *json.Decoder, body []byte, item any) error {
+	start := d.InputOffset()
+	err := d.Decode(item)
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return typeError(wrong.Field)
+	}
+	text := bytes.TrimLeft(body[start:d.InputOffset()], ", \t\r\n")
+	if err != nil || !bytes.Contains(text, []byte("null")) {
+		return err
+	}
+	var fields map[string]isNull
+	if err := json.Unmarshal(text, &fields); err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if fields[name] {
+			return nullError(name)
+		}
+	}
+	return nil
+}
+
+// isNull decodes any JSON value without copying it.
+type isNull bool
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *isNull) UnmarshalJSON(text []byte) error {
+	*n = string(text) == "null"
+	return nil
+}
+
+func nullError(field string) error {
+	switch {
+	case strings.HasPrefix(field, "if_"):
+		return fmt.Errorf(`%s is null: use "if_exists": false for a key that must have no value, or leave it out for no condition`, field)
+	case strings.HasPrefix(field, "value"), field == "delete":
+		return fmt.Errorf(`%s is null: give it a value, or leave it out; a transaction deletes a key with "delete": true`, field)
+	}
+	return fmt.Errorf("%s is null: give it a value, or leave it out", field)
+}
+
+// typeError describes the type that a field must have. The empty name stands for the whole item.
+func typeError(field string) error {
+	switch {
+	case field == "":
+		return errors.New(`want an object, such as {"key": "a"}`)
+	case field == "delete", field == "if_exists":
+		return fmt.Errorf("%s must be true or false", field)
+	case field == "ttl":
+		return errors.New(`ttl must be a string, such as "30s"`)
+	case field == "context", field == "if_context", field == "op_id":
+		return fmt.Errorf("%s must be a string", field)
+	case strings.Contains(field, "_base64"):
+		return fmt.Errorf(`%s must be a string in base64, such as "AAE="`, field)
+	}
+	return fmt.Errorf(`%s must be a string, such as "5"`, field)
+}
 
 // decodeBytes returns the bytes in the fields called name and name_base64.
 func decodeBytes(name string, text *string, binary []byte) ([]byte, error) {

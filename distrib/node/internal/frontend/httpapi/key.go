@@ -60,7 +60,7 @@ func (x *requestState) get() error {
 // checkTypes returns an error if g has a collection and the request has not asked for one, because
 // an HTTP client could mistake its encoding for a string.
 func (x *requestState) checkTypes(key []byte, g *api.GetResponse) error {
-	for _, s := range g.Siblings {
+	for _, s := range g.GetSiblings() {
 		if s.Type != api.ValueType_STRING && !x.acceptCollections {
 			return Invalid("get %q: wrong type: it holds a %s, not a string; accept_collections=true returns its encoding", key, distrib.Type(s.Type))
 		}

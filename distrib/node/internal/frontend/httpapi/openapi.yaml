@@ -294,7 +294,7 @@ paths:
     post:
       operationId: txnStatus
       summary: Find out whether a transaction was applied, and abort it if not
-      description: Takes the transaction's body and its Idempotency-Key. An error says nothing about the transaction.
+      description: Takes the transaction's body and its Idempotency-Key. ABORTED holds only for the same written keys. An error says nothing about the transaction.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/timeout"
@@ -308,7 +308,9 @@ paths:
               schema:
                 type: object
                 required: [status]
-                properties: {status: {type: string, enum: [COMMITTED, ABORTED, HISTORY_EXPIRED]}}
+                properties:
+                  status: {type: string, enum: [COMMITTED, ABORTED, HISTORY_EXPIRED]}
+                  message: {type: string}
         "400": {$ref: "#/components/responses/Invalid"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Denied"}
@@ -634,8 +636,9 @@ components:
       type: object
       description: With the status 412, it also has the fields of an error.
       additionalProperties: false
-      required: [results]
+      required: [failures, results]
       properties:
+        failures: {type: integer, description: The number of results that have an error instead of the key's contents.}
         reason: {type: string, enum: [MISMATCH]}
         outcome: {type: string, enum: [FAILED]}
         message: {type: string}

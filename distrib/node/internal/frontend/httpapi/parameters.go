@@ -58,7 +58,7 @@ func parseParameters(r *http.Request, route route) (parameters, error) {
 	} else if route.method == http.MethodGet {
 		p.timeout = defaultListTimeout
 	}
-	if err := p.parseQuery(r.URL.RawQuery, route.parameters); err != nil {
+	if err := p.parseQuery(r.URL.RawQuery, route); err != nil {
 		return p, err
 	}
 	for _, name := range significantHeaders {
@@ -75,14 +75,18 @@ func parseParameters(r *http.Request, route route) (parameters, error) {
 	return p, nil
 }
 
-func (p *parameters) parseQuery(query string, accepted []string) error {
+func (p *parameters) parseQuery(query string, route route) error {
 	values, err := url.ParseQuery(query)
 	if err != nil {
 		return Invalid("malformed query: %s", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		if !slices.Contains(accepted, name) {
-			return Invalid("unknown parameter %.100q: this request accepts %q; write a ? in a key as %%3F", name, accepted)
+		if !slices.Contains(route.parameters, name) {
+			hint := ""
+			if route.path == keyPath {
+				hint = "; write a ? in a key as %3F"
+			}
+			return Invalid("unknown parameter %.100q: this request accepts %q%s", name, route.parameters, hint)
 		}
 		if n := len(values[name]); n > 1 {
 			return Invalid("parameter %s is given %d times", name, n)

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -29,6 +30,8 @@ func (item txnItem) toProto() (m *api.TxnItem, err error) {
 	switch hasValue := item.Value != nil || item.ValueBase64 != nil; {
 	case hasValue && item.Delete:
 		return nil, errors.New("want either a value or delete")
+	case item.TTL != nil && !hasValue:
+		return nil, errors.New("ttl needs a value")
 	case item.Delete:
 		m.Write = &api.TxnItem_Delete{Delete: true}
 	case hasValue:
@@ -83,20 +86,32 @@ func (x *requestState) txn() error {
 	defer cancel()
 	r, err := x.KV.Txn(ctx, q)
 	if err != nil {
-		return x.writeFailure(err)
+		return x.txnFailure(err)
 	}
 	status := http.StatusOK
 	if !r.Applied {
 		status = http.StatusPreconditionFailed
+	}
+	failures := 0
+	for i, result := range r.Results {
+		if x.checkTypes(q.Items[i].Key, result.Current) != nil {
+			failures++
+		}
 	}
 	x.sendJSON(status, func(w jsonWriter) {
 		if !r.Applied {
 			w.fields(Refusal(status, api.ReasonMismatch, "a condition of the transaction does not hold: see the results with mismatch"))
 			w.raw(",")
 		}
+		w.raw(fmt.Sprintf(`"failures":%d,`, failures))
 		w.objects("results", len(r.Results), func(i int) { x.writeTxnResult(w, q.Items[i].Key, r.Results[i]) })
 	})
 	return nil
+}
+
+// txnFailure is like writeFailure, for several keys.
+func (x *requestState) txnFailure(err error) error {
+	return suggestRetry(errorOf(err), "read the keys in one transaction", "Idempotency-Key", x.retryID != nil)
 }
 
 func (x *requestState) writeTxnResult(w jsonWriter, key []byte, r *api.TxnResult) {
@@ -114,6 +129,11 @@ func (x *requestState) writeTxnResult(w jsonWriter, key []byte, r *api.TxnResult
 	}
 }
 
+type txnStatusFields struct {
+	Status  string `json:"status"`
+	Message string `json:"message,omitzero"`
+}
+
 func (x *requestState) txnStatus() error {
 	if x.retryID == nil {
 		return Invalid("the header Idempotency-Key is missing: send that of the transaction")
@@ -128,6 +148,10 @@ func (x *requestState) txnStatus() error {
 	if err != nil {
 		return err
 	}
-	x.sendJSON(http.StatusOK, func(w jsonWriter) { w.raw(`"status":"` + r.Status.String() + `"`) })
+	fields := txnStatusFields{Status: r.Status.String()}
+	if r.Status == api.OpStatusResponse_ABORTED {
+		fields.Message = "this status holds only if the request writes the same keys as the transaction, in the same namespace"
+	}
+	x.sendJSON(http.StatusOK, func(w jsonWriter) { w.fields(fields) })
 	return nil
 }

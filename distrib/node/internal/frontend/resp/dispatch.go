@@ -177,7 +177,7 @@ func (c *conn) skip(args [][]byte, cause error) command.Reply {
 	case "auth", "hello", "reset", "cambium.consistency", "quit":
 		c.quit = true
 	case "watch":
-		c.watched = watchSet{failed: true}
+		c.watched = watchSet{failure: errors.New("the node has refused the command")}
 	}
 	return reply
 }

@@ -176,6 +176,9 @@ func (c *conn) selectNamespace(args [][]byte) (command.Reply, error) {
 	// An empty scan checks that the namespace exists, and that the client may read it.
 	q := &api.ScanRequest{Namespace: string(args[0]), First: 1, Last: 1, KeysOnly: true}
 	if err := c.scan(c.server.closing, q, func(*api.ScanEntry) error { return nil }); err != nil {
+		if reply, ok := errors.AsType[command.Error](err); ok {
+			err = command.Error(strings.Replace(string(reply), " scan: ", " ", 1))
+		}
 		return command.Null, err
 	}
 	c.baseNamespace, c.selection.Database = q.Namespace, 0

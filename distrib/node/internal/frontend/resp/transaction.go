@@ -97,8 +97,10 @@ func (c *conn) exec() (whole operation, err error) {
 		err = command.Error("EXECABORT " + cause)
 	case t.failed:
 		err = command.Error("EXECABORT Transaction discarded because of previous errors.")
+	case t.watched.failure != nil:
+		err = command.Errorf("EXECABORT WATCH has failed, so nothing was written: %s", t.watched.failure)
 	case !t.watched.covers(c.namespace()):
-		err = command.Error("EXECABORT WATCH has failed, or the namespace has changed since; nothing was written")
+		err = command.Error("EXECABORT WATCH is void, because the namespace has changed since; nothing was written")
 	}
 	return whole, err
 }

@@ -15,9 +15,9 @@ type watchSet struct {
 	namespace string
 	keys      keyList
 	found     []keyVersion // in the order of keys
-	// failed means that a WATCH was refused. WATCH cannot fail in Redis, so a client may not check
-	// its reply, and would run the transaction without protection.
-	failed bool
+	// failure is the error of a refused WATCH. WATCH cannot fail in Redis, so a client may not
+	// check its reply, and would run the transaction without protection.
+	failure error
 }
 
 // keyVersion changes with every write to a key, and when its value expires.
@@ -41,13 +41,13 @@ func (w *watchSet) hasChanged(ks *keyspace) bool {
 
 // covers reports whether w can protect a transaction in a namespace.
 func (w *watchSet) covers(namespace string) bool {
-	return !w.failed && (len(w.keys) == 0 || w.namespace == namespace)
+	return w.failure == nil && (len(w.keys) == 0 || w.namespace == namespace)
 }
 
 func (c *conn) watch(keys [][]byte) (command.Reply, error) {
 	err := c.addWatched(keys)
 	if err != nil {
-		c.watched = watchSet{failed: true}
+		c.watched = watchSet{failure: err}
 	}
 	return command.OK, err
 }

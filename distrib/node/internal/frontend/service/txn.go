@@ -21,6 +21,9 @@ import (
 // txnKeyBytes is the approximate memory of the steps on one key of a transaction, without values.
 const txnKeyBytes = 2 << 10
 
+// txnName is the name of a transaction in messages. A query for its status has another name.
+const txnName = "transaction"
+
 // transaction is a validated request on several keys.
 type transaction struct {
 	server *Server
@@ -32,7 +35,7 @@ type transaction struct {
 // newTransaction authorizes a transaction and validates its keys. key returns the user key with an
 // index, and whether it may be written.
 func (s *Server) newTransaction(ctx context.Context, namespace string, write bool, n int, key func(int) ([]byte, bool)) (*transaction, error) {
-	t := &transaction{server: s, op: "transaction", linearizable: true, began: s.opts.Now()}
+	t := &transaction{server: s, op: txnName, linearizable: true, began: s.opts.Now()}
 	if n == 0 || n > distrib.MaxTxnKeys {
 		return t, invalid("want 1 to %d keys", distrib.MaxTxnKeys)
 	}
@@ -118,7 +121,8 @@ func (t *transaction) current(i int) *api.GetResponse {
 func (t *transaction) failure(ctx context.Context, err error) *api.Failure {
 	a, cause := t.opInfo, err
 	// The outcome of one step is not that of the transaction.
-	if step, ok := errors.AsType[*coordinator.Error](err); ok {
+	step, isStep := errors.AsType[*coordinator.Error](err)
+	if isStep {
 		failed := *step
 		failed.Outcome, cause = coordinator.Failed, &failed
 		if core.IsSlot(step.Key) {
@@ -143,6 +147,10 @@ func (t *transaction) failure(ctx context.Context, err error) *api.Failure {
 		if t.id != (distrib.OpID{}) && f.Reason != api.ReasonHistoryExpired {
 			f.Suggestion = "the same request again with retried set, or its status"
 		}
+	} else if isStep && t.op == txnName {
+		// A replica may have executed the step, but that cannot make the transaction take effect.
+		message := strings.ReplaceAll(f.Message, "the request may have been executed: ", "")
+		f.Message = strings.TrimSuffix(message, "; outcome FAILED") + "; this attempt wrote nothing; outcome FAILED"
 	}
 	return f
 }

@@ -274,7 +274,9 @@ func (n *simulatedNode) call(deadline time.Time, to uint64, done func([]byte, er
 			time.AfterFunc(simulatedHop+time.Duration(s.delay[from][to].Load()), arrive)
 		}
 	}
-	timeout := time.AfterFunc(time.Until(deadline), func() { done(nil, fmt.Errorf("node %d: %w", to, context.DeadlineExceeded)) })
+	timeout := time.AfterFunc(time.Until(deadline), func() {
+		done(nil, fmt.Errorf("node %d: the request may have been executed: %w", to, context.DeadlineExceeded))
+	})
 	cross(n.id, to, func() {
 		s.nodes[to].lastRequest[n.id].Store(time.Now().UnixNano())
 		handle(s.nodes[to], func(reply []byte, err error) {

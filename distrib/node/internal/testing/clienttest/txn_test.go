@@ -116,7 +116,7 @@ func TestTxnValidation(t *testing.T) {
 			manyMessages = append(manyMessages, &api.TxnItem{Key: many[i].Key})
 		}
 		for message, items := range map[string][]client.TxnItem{
-			"0 keys": nil, "257 keys": many, "occurs twice": {{Key: k}, {Key: k}}, "item 1": {{Key: k}, {}},
+			"transaction: 0 keys": nil, "transaction: 257 keys": many, "occurs twice": {{Key: k}, {Key: k}}, "item 1": {{Key: k}, {}},
 			"Value and Delete": {{Key: k, Value: k, Delete: true}},
 			"need a Value":     {{Key: k, Delete: true, TTL: time.Second}},
 			"WrittenBy":        {{Key: k, If: &client.Expected{WrittenBy: distrib.OpID{1}}}},
@@ -127,6 +127,8 @@ func TestTxnValidation(t *testing.T) {
 			require.ErrorIs(t, err, client.ErrInvalid, message)
 			require.ErrorContains(t, err, message)
 		}
+
+		require.ErrorContains(t, c.UpdateMany(t.Context(), [][]byte{k, k}, nil, client.TxnOptions{}), "list each key once")
 
 		// A session must not shorten a transaction to a valid one.
 		conn, err := grpc.NewClient("passthrough:///1", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(s.dial))
@@ -152,6 +154,16 @@ func TestTxnValidation(t *testing.T) {
 			require.Equal(t, api.ReasonInvalidArgument, api.FailureOf(err).GetReason(), message)
 			require.ErrorContains(t, err, message)
 		}
+	})
+}
+
+func TestFailedTxnSaysThatItWroteNothing(t *testing.T) {
+	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
+		s.cut[1][2].Store(true)
+		s.cut[1][3].Store(true)
+		_, err := s.nodes[1].service.Txn(t.Context(), &api.TxnRequest{Items: []*api.TxnItem{{Key: []byte("a"), Write: &api.TxnItem_Value{}}}})
+		require.ErrorContains(t, err, "this attempt wrote nothing; outcome FAILED")
+		require.NotContains(t, err.Error(), "may have been")
 	})
 }
 

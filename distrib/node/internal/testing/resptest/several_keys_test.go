@@ -104,7 +104,7 @@ func TestLimitsOfSeveralKeys(t *testing.T) {
 	s.expect(
 		numbered("msetnx", most+1, "k# 1"), tooMany, numbered("eval return 257", most+1, "k#"), tooMany,
 		numbered("eval return(redis.call('mset',unpack(ARGV))) 0", most+1, "k# 1"), tooMany,
-		numbered("watch", most+1, "k#"), tooMany, "multi", "OK", "exec", "EXECABORT WATCH",
+		numbered("watch", most+1, "k#"), tooMany, "multi", "OK", "exec", "EXECABORT WATCH .*256 keys",
 		numbered("watch", 65, strings.Repeat("k", 1020)+"#"), "ERR the watched keys", "unwatch", "OK",
 		"watch w", "OK", "multi", "OK", numbered("mset", most-1, "k# 1"), "QUEUED", "get j", tooMany, "get k0", tooMany, "exec", "EXECABORT .*256 keys",
 		"dbsize", "0",
