@@ -220,11 +220,20 @@ const (
 	GetTrustsVerdict
 )
 
+// Mutants of writes that are conditional on a version. The model checker in package register
+// detects them.
+const (
+	// MismatchWithoutDecision fails such a write on a key without a register, and decides nothing.
+	MismatchWithoutDecision Mutant = GetTrustsVerdict + 1 + iota
+	// CompareReapedVersion checks the condition against a value that a quorum has removed.
+	CompareReapedVersion
+)
+
 // Mutants of the engine's logic. Its metamorphic test detects them.
 const (
 	// DropTombstoneAboveLastLevel drops a tombstone without checking the last level for an older
 	// value (badger#2143).
-	DropTombstoneAboveLastLevel Mutant = GetTrustsVerdict + 1 + iota
+	DropTombstoneAboveLastLevel Mutant = CompareReapedVersion + 1 + iota
 	// DropRangeTombstoneEarly drops a range tombstone although older data lies below it.
 	DropRangeTombstoneEarly
 	// DropExpiredValue drops an expired value without leaving a tombstone, which uncovers an older
@@ -377,5 +386,7 @@ func (m Mutant) String() string {
 		StatusAsksOneKey:            "StatusAsksOneKey",
 		RejectWithoutCancel:         "RejectWithoutCancel",
 		GetTrustsVerdict:            "GetTrustsVerdict",
+		MismatchWithoutDecision:     "MismatchWithoutDecision",
+		CompareReapedVersion:        "CompareReapedVersion",
 	}[m]
 }

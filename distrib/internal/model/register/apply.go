@@ -243,7 +243,7 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 // nothing. A mismatch of IfVersion must rule out every other write with that condition. Reaping
 // raises the version of a key without a register, although a minority may have accepted one.
 func (o *Operation) needsDecision(v *Value) bool {
-	return o.Kind == Barrier || (o.If == IfVersion && len(v.Record) == 0)
+	return o.Kind == Barrier || (o.If == IfVersion && len(v.Record) == 0 && !mutants.Enabled(mutants.MismatchWithoutDecision))
 }
 
 func withoutValues(record core.Record) core.Record {

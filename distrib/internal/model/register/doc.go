@@ -289,7 +289,8 @@
 // members reject older epochs, so no later proposer has an older floor. Otherwise the proposer
 // decides a value first. Thus only a value that no quorum holds can appear, and a proposer must
 // propose it again first (claim 4):
-//   - If the key is absent in that value, the proposer raises its version to the floor's.
+//   - If the key is absent in that value, the proposer raises its version to the floor's. It raises
+//     it to Floor.Absent before it applies the operations, so that IfVersion sees no lower one.
 //   - If the value is live and was written or merged from E on, its version is at least the
 //     floor's.
 //   - If it is live and older, a quorum had promised its ballot before step 2. Either all of that

@@ -150,8 +150,9 @@ func (m *monitor) overwrittenBy(writes byte) (values byte) {
 }
 
 // effect applies an operation that sees the given eventual writes. key is the lowest byte of a
-// config. effect returns its next value and the operation's state.
-func (m *monitor) effect(op int, key, seen byte) (next, state byte) {
+// config. effect returns its next value and the operation's state. The monitor does not know
+// versions, so sameVersion says whether IfVersion holds. See checkIfVersion.
+func (m *monitor) effect(op int, key, seen byte, sameVersion bool) (next, state byte) {
 	o := &m.ops[op]
 	overwritten := (key & eventualBits) | m.overwrittenBy(seen)
 	values := (key | seen) &^ overwritten
@@ -164,7 +165,7 @@ func (m *monitor) effect(op int, key, seen byte) (next, state byte) {
 		return key, tookEffect + 1 + values
 	case o.If == IfContextDescends: // the scopes use only contexts of overwritten values
 		return key, tookEffect + 1 + values
-	case o.If == IfAbsent && values != 0, o.If == IfValue && (values != bit(o.Expect) || values == 0):
+	case o.If == IfVersion && !sameVersion, o.If == IfAbsent && values != 0, o.If == IfValue && (values != bit(o.Expect) || values == 0):
 		return key, tookEffect + 1 + values
 	}
 	return bit(o.Value.Data) | ((overwritten | seen) & eventualBits), tookEffect
@@ -178,6 +179,13 @@ func (m *monitor) closure() []config {
 	for _, c := range all {
 		seen[c] = true
 	}
+	add := func(c config, op int, writes byte, sameVersion bool) {
+		key, state := m.effect(op, byte(c), writes, sameVersion)
+		if next := (c&^0xff | config(key)).with(op, state); !seen[next] {
+			seen[next] = true
+			all = append(all, next)
+		}
+	}
 	for i := 0; i < len(all); i++ {
 		c := all[i]
 		for op := range 7 {
@@ -188,10 +196,9 @@ func (m *monitor) closure() []config {
 				if writes&^m.started != 0 || m.mustSee[op]&^writes != 0 {
 					continue
 				}
-				key, state := m.effect(op, byte(c), writes)
-				if next := (c&^0xff | config(key)).with(op, state); !seen[next] {
-					seen[next] = true
-					all = append(all, next)
+				add(c, op, writes, true)
+				if m.ops[op].If == IfVersion {
+					add(c, op, writes, false)
 				}
 			}
 		}

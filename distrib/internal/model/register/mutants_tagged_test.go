@@ -22,6 +22,8 @@ func TestMutantsInProductionCode(t *testing.T) {
 		mutants.HideUnmergedWrites:      eventualScopes["a swap with cached promises"],
 		mutants.ReadMinorityWrite:       eventualScopes["reads race with two writes"],
 		mutants.RestartVersions:         reapScopes(stepsDone)["the key is written again"],
+		mutants.MismatchWithoutDecision: reapScopes(stepAdvance)["IfVersion on an unused key"],
+		mutants.CompareReapedVersion:    reapScopes(stepAdvance)["IfVersion of the floor"],
 		mutants.TrustDuplicateRejection: {scripts: scripts(ops(put(0, "a")), ops(get(1))), cuts: 1, expires: 1},
 	} {
 		mutants.Enable(mutant)

@@ -2,6 +2,7 @@ package register
 
 import (
 	"fmt"
+	"math/bits"
 	"slices"
 	"testing"
 
@@ -22,6 +23,7 @@ type reapScope struct {
 	lateAccepts bool     // no Accept arrives before the owners have compared their registers
 	restore     bool     // an owner restarts from an old backup during epoch 3
 	skipped     bool     // the round neither waits for the owners nor works on the register
+	recovered   bool     // epoch 3 also raises Floor.Minimum, as a forced recovery does
 }
 
 // The steps of an owner in the round. It shares and compares once with each of the other two.
@@ -42,13 +44,15 @@ type reapState struct {
 	restored       bool
 	returned       byte    // the highest version returned so far
 	atLeast        [8]byte // for each unanswered operation, the value of returned when it began
+	// The sets of IfVersion writes that have taken effect, and that never may.
+	applied, ruledOut byte
 }
 
 func (r *reapState) append(d []byte) []byte {
 	for i := range r.step {
 		d = append(d, r.step[i], bit1(r.marked[i]), bit1(r.vetoed[i]))
 	}
-	return append(append(d, bit1(r.restored), r.returned), r.atLeast[:]...)
+	return append(append(d, bit1(r.restored), r.returned, r.applied, r.ruledOut), r.atLeast[:]...)
 }
 
 // The operations that wrote the initial values, and the index that stands for the moment at which a
@@ -78,6 +82,9 @@ func (s *scope) floorAt(epoch uint64) (f ring.Floor) {
 	}
 	if epoch >= 3 {
 		f.Absent, f.Partial = f.Version, s.reap != nil && s.reap.skipped && !s.mutant.assumeComplete
+		if s.reap != nil && s.reap.recovered {
+			f.Minimum = f.Version
+		}
 	}
 	return f
 }
@@ -210,6 +217,48 @@ func (w *world) checkVersion(op int, r Result) (violation string) {
 	return ""
 }
 
+// checkIfVersion checks the rule on which transactions rely. The result of an IfVersion write rules
+// out all writes that have not taken effect and are conditional on the same version, or on one
+// below the reported version. latest is the value after the operation's round.
+func (w *world) checkIfVersion(op int, r Result, latest *Value) (violation string) {
+	if r.Outcome != OK {
+		return ""
+	}
+	o := &w.mon.ops[op]
+	if o.If == IfVersion && r.Verdict == Done && o.Version < uint64(w.reap.atLeast[op]) {
+		return fmt.Sprintf("operation %d found version %d, although the key had reported %d", op, o.Version, w.reap.atLeast[op])
+	}
+	for i := range w.mon.ops {
+		switch other := &w.mon.ops[i]; {
+		case other.If != IfVersion:
+		case latest.knowsOp(other.ID):
+			w.reap.applied |= 1 << i
+		case o.If == IfVersion && (other.Version == o.Version || other.Version < r.Version):
+			w.reap.ruledOut |= 1 << i
+		}
+	}
+	if both := w.reap.applied & w.reap.ruledOut; both != 0 {
+		return fmt.Sprintf("operation %d took effect, although IfVersion had ruled it out", bits.TrailingZeros8(both))
+	}
+	return ""
+}
+
+// ifVersion returns o with the condition that the key has the given version.
+func ifVersion(version uint64, o Operation) Operation {
+	o.If, o.Version = IfVersion, version
+	return o
+}
+
+// commitAndAbort returns scripts in which two writes are conditional on the same version, like the
+// commit and the abort of a transaction.
+func commitAndAbort(version uint64) [2][]Operation {
+	commit, abort := ifVersion(version, put(0, "a")), ifVersion(version, remove(2))
+	if version == 0 {
+		return scripts(recent(commit), recent(abort, get(1), get(3)))
+	}
+	return scripts(recent(commit), recent(get(1), abort, get(3)))
+}
+
 // recent returns the operations with a Since that is later than the floor.
 func recent(list ...Operation) []Operation {
 	for i := range list {
@@ -259,6 +308,16 @@ func reapScopes(holdBack int) map[string]scope {
 			reap: &reapScope{skipped: true}, stored: [3]string{"f", "f"}, writes: "g"},
 		"an owner restores its backup": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))),
 			reap: &reapScope{initial: missedDelete, restore: true}},
+		"IfVersion on an unused key":        {scripts: commitAndAbort(0), reap: &reapScope{}, expires: 1},
+		"IfVersion on a skipped key":        {scripts: commitAndAbort(0), reap: &reapScope{skipped: true}, expires: 1},
+		"IfVersion on a recovered key":      {scripts: commitAndAbort(0), reap: &reapScope{skipped: true, recovered: true}, expires: 1},
+		"IfVersion with eventual writes":    {scripts: commitAndAbort(0), reap: &reapScope{}, stored: [3]string{"f", "f"}, expires: 1},
+		"IfVersion of a tombstone":          {scripts: commitAndAbort(2), reap: &reapScope{initial: missedDelete}, expires: 1},
+		"IfVersion of the floor":            {scripts: commitAndAbort(5), reap: &reapScope{initial: missedDelete}},
+		"IfVersion of a recovered register": {scripts: commitAndAbort(5), reap: &reapScope{initial: undecidedDelete, skipped: true, recovered: true}},
+		"IfVersion after an undecided abort": {
+			scripts: scripts(recent(ifVersion(0, remove(0))), recent(get(1), ifVersion(5, remove(2)), ifVersion(5, put(3, "a")))),
+			reap:    &reapScope{skipped: true}, acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
 	}
 	for name, s := range all {
 		s.reap.holdBack, s.secondEpoch, s.retries, s.syncReplies = holdBack, 3, 2, true
@@ -341,8 +400,7 @@ func TestVersionWithoutRegisterNeverDecreases(t *testing.T) {
 // failed without seeing the first one, that must never be decided.
 func TestVersionMismatchIsFinal(t *testing.T) {
 	s, o := &scope{reap: &reapScope{}}, newOwners(nil)
-	writes := recent(put(1, "commit"), put(2, "abort"))
-	writes[0].If, writes[1].If = IfVersion, IfVersion
+	writes := recent(ifVersion(0, put(1, "commit")), ifVersion(0, put(2, "abort")))
 	o.fence = 2
 	require.Equal(t, "commit", contents(o.run(NewProposer(1, 1, s.group(2), BallotTimes{}), writes[0]).Record))
 	promise := State{Promised: o.states[2].Accepted}
@@ -357,6 +415,19 @@ func TestVersionMismatchIsFinal(t *testing.T) {
 	read := o.run(p, get(3))
 	require.Equal(t, OK, read.Outcome)
 	require.Empty(t, read.Record)
+}
+
+// A quorum has removed the register and has reported the floor's version. The condition of a write
+// must see that version, even if its round finds the old value on the remaining owner.
+func TestIfVersionAfterPartialRemoval(t *testing.T) {
+	for version, want := range map[uint64]Verdict{deletedValue.Version: Mismatch, 5: Done} {
+		s, o, b := &scope{reap: &reapScope{}}, newOwners(nil), Ballot{1, 2, 3, 1}
+		o.states[2], o.fence = State{Promised: b, Accepted: b, Value: deletedValue}, 3
+		p := NewProposer(1, 1, s.group(3), BallotTimes{})
+		require.EqualValues(t, 5, o.run(p, get(1)).Version)
+		o.states[0], o.states[2] = o.states[2], o.states[0] // the third owner now answers first
+		require.Equal(t, want, o.run(p, recent(ifVersion(version, remove(2)))[0]).Verdict, "version %d", version)
+	}
 }
 
 // After a round that skipped nodes, a quorum without a value answers a read only if it has made no

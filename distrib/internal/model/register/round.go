@@ -46,7 +46,7 @@ func (p *Proposer) startPrepared(now distrib.Timestamp, e *Effects) {
 		!mutants.Enabled(mutants.SwapWithoutQuery)
 	mayWait := len(p.queue) == 0 && p.allArrivedDuringAccept()
 	if mayWait || !mayHaveUnmerged {
-		switch x := p.applyRound(now, nil); {
+		switch x := p.applyRound(now, nil, true); {
 		case !x.changed && mayWait:
 			p.requeue()
 			return
@@ -122,8 +122,9 @@ type execution struct {
 }
 
 // applyRound applies the round's operations to base and the given unmerged writes. It does not use
-// the ballot's time, which stays ahead for good once a wrong clock has raised it.
-func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record) (x execution) {
+// the ballot's time, which stays ahead for good once a wrong clock has raised it. Unless base is
+// known to be decided (held), the caller must propose the result.
+func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record, held bool) (x execution) {
 	p.round = slices.DeleteFunc(p.round, func(w pendingOp) bool { return w.answered })
 	ops := make([]Operation, 0, 1) // usually large enough, and stays on the stack
 	for _, w := range p.round {
@@ -132,6 +133,10 @@ func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record) (x ex
 		ops = append(ops, w.Operation)
 	}
 	base := p.base
+	// A quorum without this value may have reported Floor.Absent, which IfVersion must then see.
+	if !held && base.isAbsent(p.group.Floor) && !mutants.Enabled(mutants.CompareReapedVersion) {
+		base.Version = max(base.Version, p.group.Floor.Absent)
+	}
 	base.floor, base.Record = p.group.Floor.Version, vclock.Merge(base.Record, unmerged)
 	raised := base.raiseToMinimum(p.group.Floor)
 	x.next, x.results, x.changed = Apply(base, now, ops)
@@ -369,7 +374,7 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 		p.decided = b
 	}
 	unmerged := unmergedWrites(p.base.Record, data)
-	x := p.applyRound(now, unmerged)
+	x := p.applyRound(now, unmerged, true)
 	switch stored, open := p.quorumStores(unmerged); {
 	case !x.changed && (stored || !x.merged):
 		p.finishRound(now, x.next, x.results, e)
@@ -417,7 +422,7 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	}
 	open := p.checkEarlierProposals(held, e)
 	unmerged := unmergedWrites(p.base.Record, data)
-	x := p.applyRound(now, unmerged)
+	x := p.applyRound(now, unmerged, held)
 	if x.changed || x.merged || open || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
 		p.propose(p.ballot, now, x, e)
 		return

@@ -53,7 +53,7 @@ func (w *world) transitions() (list []transition) {
 		if (i == 1 && w.epoch < w.s.secondEpoch) || (w.s.reap != nil && i == 0 && w.reapSteps() < w.s.reap.holdBack) {
 			continue
 		}
-		if w.next[i] < len(w.s.scripts[i]) && (w.open[i] == 0 || w.s.concurrent) && (i == 0 || p.group.Epoch >= w.s.secondEpoch) {
+		if w.hasNextOperation(i) && (w.open[i] == 0 || w.s.concurrent) && (i == 0 || p.group.Epoch >= w.s.secondEpoch) {
 			try(event{name: "submit", a: i, b: w.next[i]}, func(n *world) string { return n.submit(i) })
 		}
 		if p.phase == preempted && w.retried[i] < w.s.retries {
@@ -297,6 +297,12 @@ func (w *world) adopt(from, to int) string {
 	return ""
 }
 
+// hasNextOperation reports whether the script of proposer i can continue. A client does not make a
+// write conditional on a version that the key has yet to report.
+func (w *world) hasNextOperation(i int) bool {
+	return w.next[i] < len(w.s.scripts[i]) && w.s.scripts[i][w.next[i]].Version <= uint64(w.reap.returned)
+}
+
 // invoke starts the next operation in the script of proposer i.
 func (w *world) invoke(i int) Operation {
 	o := w.s.scripts[i][w.next[i]]
@@ -405,6 +411,9 @@ func (s *scope) hasEventualWrites() bool { return s.writes != "" || s.stored != 
 func (w *world) answered(p *Proposer, r Result) (violation string) {
 	op := int(r.Op[0])
 	if w.learns() {
+		if violation := w.checkIfVersion(op, r, &p.latest); violation != "" {
+			return violation
+		}
 		if violation := w.checkVersion(op, r); violation != "" {
 			return violation
 		}
