@@ -2,10 +2,12 @@ package node
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/base/vfs"
@@ -58,5 +60,38 @@ func TestRedisDeletesSeveralKeysOnFullDisk(t *testing.T) {
 			require.Equal(t, "0", do("EXISTS", a, b))
 		}
 		require.EqualValues(t, pairs, n.redis.fallbacks.Load())
+	}
+}
+
+// TestRedisReadsChangingKeysOnFullDisk makes snapshots conflict while intents are refused.
+func TestRedisReadsChangingKeysOnFullDisk(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	var full atomic.Bool
+	c := &testCluster{adjust: func(o *Config) {
+		o.RESP = "127.0.0.1:0"
+		o.wrapReserveFS = func(fs vfs.FS) vfs.FS { return fillableFS{fs, &full} }
+	}}
+	c.init(t, 1)
+	c.awaitRegisters()
+	for _, n := range c.nodes {
+		do, exists := redisSession(t, n.RESPAddr(), 0, "LINEARIZABLE"), []any{"EXISTS"}
+		for i := range 40 {
+			exists = append(exists, i)
+			require.Equal(t, "OK", do("SET", i, 1))
+		}
+		full.Store(true)
+		require.Eventually(t, n.reserve.Full, time.Minute, 10*time.Millisecond)
+		var deleter sync.WaitGroup
+		deleter.Go(func() {
+			for _, key := range exists[1:] {
+				do("DEL", key)
+			}
+		})
+		for count := ""; count != "0" && !t.Failed(); {
+			count = do(exists...)
+			assert.Regexp(t, `^\d+$`, count)
+		}
+		deleter.Wait()
 	}
 }

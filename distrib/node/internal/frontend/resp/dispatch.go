@@ -149,7 +149,8 @@ func (c *conn) dispatchOperation(args [][]byte) request {
 			strings.ToUpper(name), strings.ToUpper(strings.Join(list, ", "))))}
 	}
 	op, err := c.parseOperation(args)
-	if err == nil && len(op.keys) > 0 {
+	op.argBytes = c.commandBytes
+	if err == nil && (len(op.keys) > 0 || len(op.scripts) > 0) {
 		err = c.openDatabase()
 	}
 	switch {

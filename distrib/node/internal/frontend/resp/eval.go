@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/script"
 )
@@ -27,6 +28,11 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 		return op, errors.New("the number of keys can't be greater than the number of args")
 	}
 	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Database: c.selection.Database}
+	for _, key := range r.Keys {
+		if err := distrib.CheckKey(key); err != nil {
+			return op, err
+		}
+	}
 	if !strings.HasPrefix(name, "evalsha") {
 		_, err = c.server.scripts.add(r.Source)
 	} else if source, ok := c.server.findScript(args[1]); ok {
@@ -39,17 +45,16 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 		op.access = command.Modify
 	}
 	call := &scriptCall{conn: c, request: r, keys: keyList(nil).with(r.Keys...), use: c.server.keyUses.find(r.Source)}
-	op.apply, op.mayAddKeys = call.apply, !call.use.isDeclared()
+	op.apply, op.scripts, op.mayAddKeys = call.apply, []*scriptCall{call}, call.use.mayAddKeys(r.Source)
 	return op, err
 }
 
 // scriptCall is a script with its arguments.
 type scriptCall struct {
-	conn      *conn
-	request   script.Request // without entries, which must not stay in memory during a wait
-	keys      keyList        // the declared keys, and those that earlier runs have asked for
-	additions int
-	use       keyUse
+	conn    *conn
+	request script.Request // without entries, which must not stay in memory during a wait
+	keys    keyList        // the declared keys, and those that the latest run has asked for
+	use     keyUse
 }
 
 // apply implements operation.apply. See undeclared.go.
@@ -57,14 +62,14 @@ func (s *scriptCall) apply(ks *keyspace, reserve reserveFunc) (command.Reply, er
 	if err := reserve(0); err != nil {
 		return command.Null, err
 	}
-	for {
+	for range maxAdditions + 1 {
 		result, err := s.run(ks, reserve)
 		if err != nil {
 			return command.Null, err
 		}
-		s.use.record(len(result.Missing) > 0)
+		s.use.record(len(result.Needed) > 0)
 		switch {
-		case len(result.Missing) == 0:
+		case len(result.Needed) == 0:
 			for key, e := range result.Written {
 				e.Written = true
 				*ks.Entry([]byte(key)) = *e
@@ -72,27 +77,21 @@ func (s *scriptCall) apply(ks *keyspace, reserve reserveFunc) (command.Reply, er
 			return result.Reply, nil
 		case !s.conn.server.canTransact(): // phpredis would hang if this failed a whole transaction
 			return errUpgradeRequired.Reply(), nil
-		case s.additions == maxAdditions:
-			return command.Null, errTooManyAdditions
 		}
-		s.additions++
-		s.keys = s.keys.with(result.Missing...)
+		s.keys = keyList(nil).with(s.request.Keys...).with(result.Needed...)
 	}
+	return command.Null, errTooManyAdditions
 }
 
 // run passes only s.keys to the worker, because a transaction may have many more.
 func (s *scriptCall) run(ks *keyspace, reserve reserveFunc) (*script.Result, error) {
 	r := s.request
 	r.Entries, r.Now = make(script.Entries, len(s.keys)), ks.now
-	var missing keyList
 	for _, key := range s.keys {
 		if ks.keys.index(key) < 0 {
-			missing = append(missing, key)
+			return nil, errMissingKeys
 		}
 		r.Entries[string(key)] = ks.Entry(key)
-	}
-	if missing != nil {
-		return nil, &missingKeysError{missing}
 	}
 	return s.conn.runScript(&r, reserve)
 }

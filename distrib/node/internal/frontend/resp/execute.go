@@ -36,9 +36,15 @@ type operation struct {
 	apply func(*keyspace, reserveFunc) (command.Reply, error)
 	call  *command.Call // nil for a script or a transaction
 
+	scripts  []*scriptCall
+	argBytes int           // the size of the arguments
+	spent    time.Duration // the part of commandTimeout that earlier runs have used
+
 	mayAddKeys bool // it has a script that is not known to use only declared keys
 	admitted   bool // it is a command that conn.admit has accepted
 }
+
+func (op *operation) addTime(since time.Time) { op.spent += time.Since(since) }
 
 // run is like op.apply, but it also reserves the values and the reply, and checks their sizes.
 func (op *operation) run(ks *keyspace, reserve, reserveReply reserveFunc) (command.Reply, error) {
@@ -103,24 +109,31 @@ func (c *conn) locate(key []byte) location { return location{c.namespace(), stri
 func (c *conn) execute(requests []*request) (executed []*request, err error) {
 	r := requests[0]
 	keys := keyList(nil).with(r.op.keys...)
-	for additions := 0; ; additions++ {
+	for additions := 0; ; {
 		if len(keys) <= 1 {
 			executed, err = c.executeOnKey(requests, keys)
 		} else {
 			executed = requests[:1]
 			r.reply, err = c.executeOnKeys(r, keys)
 		}
-		missing, isMissing := errors.AsType[*missingKeysError](err)
-		if !isMissing {
+		if !errors.Is(err, errMissingKeys) {
 			return executed, err
 		}
-		if additions == maxAdditions {
+		needed := r.op.neededKeys()
+		additions++
+		if slices.ContainsFunc(keys, func(key []byte) bool { return needed.index(key) < 0 }) {
+			additions = 0 // the data has changed
+		}
+		switch {
+		case additions > maxAdditions:
 			return executed, errTooManyAdditions
+		case r.op.spent > commandTimeout-minSwapTime:
+			return executed, errContended
 		}
-		if err := c.pipeline.isolate(r, missing.keys); err != nil {
+		if err := c.pipeline.isolate(r, needed); err != nil {
 			return executed, err
 		}
-		keys = keys.with(missing.keys...)
+		keys, r.isIsolated = needed, true
 	}
 }
 
@@ -136,7 +149,7 @@ func (c *conn) admit() (release func(), err error) {
 // executeOnKey implements execute for requests on at most one key. They share one read and one
 // write.
 func (c *conn) executeOnKey(requests []*request, keys keyList) (executed []*request, err error) {
-	defer requests[0].addTime(time.Now())
+	defer requests[0].op.addTime(time.Now())
 	shared, claims := requests[0].op, make([]claim, len(requests))
 	shared.keys = keys
 	for i, r := range requests {
@@ -172,11 +185,10 @@ func runRequests(requests []*request, claims []claim, keys keyList, k *state, w 
 	for i, r := range requests {
 		ks.states[0] = *k
 		r.reply, err = r.op.run(ks, w.reserve, claims[i].reserve)
-		_, lacksKey := errors.AsType[*missingKeysError](err)
 		switch {
 		case err != nil && i == 0:
 			return 1, err
-		case isShortage(err) || lacksKey:
+		case isShortage(err) || errors.Is(err, errMissingKeys):
 			return i, nil
 		case err != nil:
 			r.reply = command.ErrorReply(err)
@@ -215,7 +227,7 @@ func (c *conn) applyAt(at location, op *operation, ch change) error {
 		case c.abandoned.Load():
 			return errShuttingDown
 		case deadline.IsZero() || !op.admitted:
-			deadline = time.Now().Add(commandTimeout)
+			deadline = time.Now().Add(commandTimeout - op.spent)
 		case time.Until(deadline) < minSwapTime:
 			return lastErr
 		}

@@ -85,24 +85,26 @@ func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)
 }
 
 func withOptions(t *testing.T, o Options, test func(c *pipeClient)) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := admission.NewBudget(48 << 20)
-		o.Memory, o.Now = memory, func() (time.Time, error) { return time.Now(), nil }
-		o.Namespaces = func() core.Namespaces {
-			return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "redis-db1"}}
-		}
-		s := New(o)
-		client, server := net.Pipe()
-		undelivered := new(atomic.Int64)
-		s.running.Go(func() { s.serveConn(&socket{Conn: server, undelivered: func() int { return int(undelivered.Load()) }}) })
-		test(&pipeClient{t, client, bufio.NewReader(client), memory, s, undelivered})
-		require.NoError(t, client.Close())
-		s.running.Wait()
-		s.Close()
-		held, _ := memory.Usage()
-		require.Zero(t, held)
-		require.Zero(t, s.pipelining.Load())
-	})
+	synctest.Test(t, func(t *testing.T) { runClient(t, o, test) })
+}
+
+func runClient(t *testing.T, o Options, test func(c *pipeClient)) {
+	memory := admission.NewBudget(48 << 20)
+	o.Memory, o.Now = memory, func() (time.Time, error) { return time.Now(), nil }
+	o.Namespaces = func() core.Namespaces {
+		return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "redis-db1"}}
+	}
+	s := New(o)
+	client, server := net.Pipe()
+	undelivered := new(atomic.Int64)
+	s.running.Go(func() { s.serveConn(&socket{Conn: server, undelivered: func() int { return int(undelivered.Load()) }}) })
+	test(&pipeClient{t, client, bufio.NewReader(client), memory, s, undelivered})
+	require.NoError(t, client.Close())
+	s.running.Wait()
+	s.Close()
+	held, _ := memory.Usage()
+	require.Zero(t, held)
+	require.Zero(t, s.pipelining.Load())
 }
 
 // do sends text, and returns the next line.

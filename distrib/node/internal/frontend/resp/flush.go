@@ -246,7 +246,13 @@ func (f *flush) deleteCovered() error {
 	return keys.wait()
 }
 
-// deleteVersions deletes the versions in the context seen, and no others.
+// coversAll reports whether a key has a value, and the cutoff covers all of its siblings.
+func (f *flush) coversAll(r *api.GetResponse, now int64) bool {
+	isLater := func(v *api.Sibling) bool { return !f.cutoff.Covers(distrib.Timestamp(v.Time), now) }
+	return len(r.GetSiblings()) > 0 && !slices.ContainsFunc(r.Siblings, isLater)
+}
+
+// deleteVersions deletes the versions in the context seen, and none that the cutoff does not cover.
 //
 // It prefers a swap, which also cancels an update that only a minority has accepted. That update
 // could otherwise bring the old value back. A swap cannot delete only some siblings, and under
@@ -264,6 +270,10 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 	needsMajority := f.level == linearizable || f.level.Consistency == api.Consistency_QUORUM
 	if mustSwap || (needsMajority && !ns.LastWriteWins()) {
 		r, err := s.swap(ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
+		// A transaction that the swap has had to settle may have written before the cutoff.
+		if err == nil && !r.Swapped && f.coversAll(r.Current, absent.Now) {
+			r, err = s.swap(ctx, at, &state{Entry: absent, context: r.Current.Context}, 0, commandTimeout)
+		}
 		hasLaterSibling := len(r.GetCurrent().GetSiblings()) > 1 && !r.Swapped
 		mayBeTooLarge := hasSiblings && (isTooLarge(err) || isOverload(err)) // a large swap does not wait for memory
 		if mustSwap || !(hasLaterSibling || mayBeTooLarge) {

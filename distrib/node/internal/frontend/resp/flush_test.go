@@ -54,3 +54,28 @@ func TestUpdatesRunWhileFlushAwaitsFastClock(t *testing.T) {
 		require.NoError(c, updateErr)
 	})
 }
+
+// lateWrite changes its key before the first swap, as a committed transaction does.
+type lateWrite struct {
+	singleNode
+	time distrib.Timestamp
+}
+
+func (n *lateWrite) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+	n.swaps = append(n.swaps, q)
+	current := &api.GetResponse{Context: []byte("late"), Siblings: []*api.Sibling{{Time: uint64(n.time)}}}
+	return &api.CompareAndSwapResponse{Swapped: string(q.GetExpectContext()) == "late", Current: current}, nil
+}
+
+func TestFlushDeletesLateWriteOnlyIfCovered(t *testing.T) {
+	for offset, swaps := range map[time.Duration]int{-time.Second: 2, time.Second: 1} {
+		n := &lateWrite{}
+		o := Options{Service: n, Cluster: n, Flushes: &n.table, AllowFlush: true}
+		o.AdmitCommand = func(context.Context) (func(), error) { return func() {}, nil }
+		withOptions(t, o, func(c *pipeClient) {
+			n.time = distrib.TimestampOf(time.Now().Add(offset))
+			require.Equal(c, "+OK\r\n", c.do("FLUSHDB\n"))
+		})
+		require.Len(t, n.swaps, swaps)
+	}
+}

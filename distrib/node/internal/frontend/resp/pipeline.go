@@ -44,14 +44,14 @@ type request struct {
 	protocol int
 	reply    command.Reply
 	finished bool
-	spent    time.Duration // the part of commandTimeout that earlier runs have used
+	turn     uint64 // as in service.Transaction
 
+	isStarted     bool // it is running, or has run
+	isIsolated    bool // it has passed step 3 in undeclared.go
 	isExclusive   bool // no later request may start before it has finished
 	opensPipeline bool // all earlier requests had finished when it arrived
 	hasSuccessor  bool // the client has sent more without waiting for its reply
 }
-
-func (r *request) addTime(since time.Time) { r.spent += time.Since(since) }
 
 // weight returns the part of the window that r occupies.
 func (r *request) weight() int { return min(max(len(r.op.keys), 1), maxParallelKeys) }
@@ -190,6 +190,25 @@ func (p *pipeline) append(r *request, isBacklogged func() bool) {
 		}
 		return true
 	})
+}
+
+// start waits until no exclusive request precedes the first request of a batch. It marks that one
+// and the following ones that may run now as started, and returns them.
+func (p *pipeline) start(batch []*request) (started []*request) {
+	p.await(nil, func() bool {
+		started = batch
+		if p.exclusive > 0 {
+			allowed := p.requests[:1+slices.IndexFunc(p.requests, func(r *request) bool { return r.isExclusive })]
+			for len(started) > 0 && !slices.Contains(allowed, started[len(started)-1]) {
+				started = started[:len(started)-1]
+			}
+		}
+		for _, r := range started {
+			r.isStarted = true
+		}
+		return len(started) > 0
+	})
+	return started
 }
 
 // exclude makes a request exclusive. p.mu must be held.

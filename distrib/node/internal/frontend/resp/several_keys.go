@@ -78,6 +78,9 @@ func (c *conn) executeOnKeys(r *request, keys keyList) (command.Reply, error) {
 // executeAtomically runs a request as one transaction.
 func (c *conn) executeAtomically(r *request, keys keyList) (command.Reply, error) {
 	t := &atomicOp{conn: c, request: r, keys: keys, memory: claim{memory: r.memory}}
+	if r.op.access != command.Read {
+		t.extend(r.op.argBytes) // saves an attempt that would end with errNeedsTime
+	}
 	err := t.memory.retry(func() error { return c.gate.run(t.run) })
 	if err != nil {
 		t.reply = command.Null // from an attempt that has failed
@@ -98,6 +101,7 @@ type atomicOp struct {
 	cutoff    service.Cutoff
 	readBytes int           // the part of memory that the service uses
 	reply     command.Reply // of the latest attempt
+	needed    keyList       // the keys to keep, if that attempt has lacked any
 }
 
 // run executes the transaction in the time that the request has left.
@@ -106,12 +110,13 @@ func (t *atomicOp) run() error {
 	if c.abandoned.Load() {
 		return errShuttingDown
 	}
-	t.deadline = time.Now().Add(commandTimeout + t.extension - r.spent)
-	defer r.addTime(time.Now())
-	if r.op.access == command.Read || r.op.access == command.Overwrite { // neither can keep an old value
+	t.deadline = time.Now().Add(commandTimeout + t.extension - r.op.spent)
+	defer r.op.addTime(time.Now())
+	if r.op.access == command.Read {
 		_, err := t.transact()
 		return err
 	}
+	// Even MSET takes part, because a flush could miss the writes that are not resolved yet.
 	s := &c.server.store
 	return s.flushes.run(c.namespace(), t.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
 		t.cutoff = cutoff
@@ -132,6 +137,9 @@ func (t *atomicOp) run() error {
 func (t *atomicOp) transact() (distrib.Timestamp, error) {
 	c := t.conn
 	q := &service.Transaction{Namespace: c.namespace(), Keys: t.keys, MayWrite: t.request.op.access != command.Read, Decide: t.decide}
+	if q.MayWrite {
+		q.Turn, q.Keeps = &t.request.turn, func(key int) bool { return t.needed.index(t.keys[key]) >= 0 }
+	}
 	q.Reserve = func(bytes int) bool {
 		t.readBytes = bytes
 		return t.memory.reserve(bytes) == nil
@@ -142,6 +150,9 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 		cancel()
 		if err == nil {
 			c.server.store.retries.Earn()
+			if t.needed != nil {
+				return 0, errMissingKeys
+			}
 			return written, nil
 		}
 		f := api.FailureOf(err)
@@ -166,6 +177,7 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 
 // decide implements service.Transaction.Decide.
 func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ error) {
+	t.needed = nil
 	empty, err := t.conn.server.store.emptyEntry()
 	if err != nil {
 		return nil, err
@@ -181,6 +193,10 @@ func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ err
 	reserve := func(bytes int) error { return t.memory.reserve(t.readBytes + bytes) }
 	// The commit record is a copy of the written values.
 	t.reply, err = t.request.op.run(ks, reserve, func(bytes int) error { return reserve(2*ks.writtenBytes() + bytes) })
+	if errors.Is(err, errMissingKeys) && t.request.isIsolated {
+		t.needed = t.request.op.neededKeys()
+		return nil, nil // an error would release the keys
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -195,11 +211,19 @@ func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ err
 	return writes, t.checkTime(ks.writtenBytes())
 }
 
-// checkTime returns an error unless the deadline leaves time to commit that many bytes.
-func (t *atomicOp) checkTime(bytes int) error {
-	if missing := time.Duration(bytes)*timeoutPerByte - t.extension; missing > minSwapTime {
+// extend reports whether it has moved the deadline, to allow for writing that many bytes.
+func (t *atomicOp) extend(bytes int) bool {
+	missing := time.Duration(bytes)*timeoutPerByte - t.extension
+	if missing > minSwapTime {
 		t.extension += missing
 		t.deadline = t.deadline.Add(missing)
+	}
+	return missing > minSwapTime
+}
+
+// checkTime returns an error unless the deadline leaves time to commit that many bytes.
+func (t *atomicOp) checkTime(bytes int) error {
+	if t.extend(bytes) {
 		return errNeedsTime
 	}
 	if time.Until(t.deadline) < minSwapTime {

@@ -134,8 +134,9 @@ func TestTransactionObeysFlush(t *testing.T) {
 		}
 		require.Equal(c, "+OK\r\n", c.do("MSET a 1 b 2\n"))
 		require.Equal(c, ":1\r\n", c.do("COPY a c\n"))
-		require.Equal(c, latestUpdate{timestamp: 1}, announce(Announcement{ID: 1}))
+		require.Equal(c, latestUpdate{timestamp: 2}, announce(Announcement{ID: 1}))
 		require.Contains(c, c.do("RENAME a b\n"), "a flush of the database is waiting")
+		require.Contains(c, c.do("MSET a 1 b 2\n"), "a flush of the database is waiting")
 		announce(Announcement{ID: 1, Cutoff: 5})
 		require.Contains(c, c.do("RENAME a b\n"), "no such key")
 		announce(Announcement{ID: 1, Ended: true})
@@ -144,5 +145,46 @@ func TestTransactionObeysFlush(t *testing.T) {
 		s.attempts, s.errs = 0, []error{statusOf(timedOut)}
 		require.True(c, strings.HasPrefix(c.do("RENAME c d\n"), "-UNKNOWN"))
 		require.NotZero(c, announce(Announcement{ID: 2}).inDoubtAt)
+	})
+}
+
+func TestFailedTransactionKeepsNoKeys(t *testing.T) {
+	s := newMapService()
+	c := &conn{server: &Server{opts: Options{Transactor: s}}, transaction: &transaction{failed: true}}
+	c.enqueue(operation{keys: [][]byte{[]byte("a")}})
+	require.Empty(t, c.transaction.keys, "no memory is reserved for them")
+}
+
+func TestLargeWritesRunOnce(t *testing.T) {
+	large := strings.Repeat("x", 3<<20)
+	for commands, replies := range map[string][]string{
+		encode("MSET", "a", large, "b", large):                    {"+OK"},
+		"MULTI\n" + encode("SET", "a", large) + "SET b 1\nEXEC\n": {"+OK", "+QUEUED", "+QUEUED", "*2", "+OK", "+OK"},
+	} {
+		s := &faultyTransactor{mapService: newMapService()}
+		withOptions(t, Options{Service: s, Transactor: s}, func(c *pipeClient) { c.expectLines(commands, replies...) })
+		require.Equal(t, 1, s.attempts)
+	}
+}
+
+// lateRefusal refuses each transaction as too large after 2 s, and answers no get.
+type lateRefusal struct{ *mapService }
+
+func (lateRefusal) Transact(context.Context, *service.Transaction) (distrib.Timestamp, error) {
+	time.Sleep(2 * time.Second)
+	return 0, statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonTooLarge})
+}
+
+func (lateRefusal) Get(ctx context.Context, _ *api.GetRequest) (*api.GetResponse, error) {
+	<-ctx.Done()
+	return nil, statusOf(unavailable)
+}
+
+func TestFallbackKeepsDeadline(t *testing.T) {
+	s := lateRefusal{newMapService()}
+	withOptions(t, Options{Service: s, Transactor: s}, func(c *pipeClient) {
+		began := time.Now()
+		require.Regexp(c, "^-TRYAGAIN", c.do("MGET a b\n"))
+		require.LessOrEqual(c, time.Since(began), commandTimeout, "in virtual time")
 	})
 }

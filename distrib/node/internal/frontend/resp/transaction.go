@@ -1,10 +1,12 @@
 package resp
 
 import (
+	"cmp"
 	"errors"
 	"strings"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
@@ -16,6 +18,8 @@ type transaction struct {
 	failed     bool     // a command was refused, so EXEC fails
 	refusal    error    // if not nil, the reply to all further commands
 	watched    watchSet // set by EXEC
+
+	overwritten keyspace // the values that are known before EXEC
 }
 
 // reject returns the reply for a refused command, and fails the open transaction.
@@ -41,11 +45,11 @@ func (c *conn) enqueue(op operation) command.Reply {
 	if t.refusal != nil {
 		return command.ErrorReply(t.refusal)
 	}
-	t.keys = t.keys.with(op.keys...)
-	if err := c.server.checkKeys(t.keys); err != nil {
-		return c.rejectRest(err)
-	}
-	if !t.failed {
+	if !t.failed { // otherwise the command's memory is released, so nothing may refer to it
+		t.keys = t.keys.with(op.keys...)
+		if err := cmp.Or(c.server.checkKeys(t.keys), t.checkWrites(op)); err != nil {
+			return c.rejectRest(err)
+		}
 		if err := c.reserveMemory(); err != nil {
 			return c.reject(err)
 		}
@@ -53,6 +57,23 @@ func (c *conn) enqueue(op operation) command.Reply {
 		t.bytes += c.commandBytes
 	}
 	return command.Status("QUEUED")
+}
+
+// checkWrites returns an error if the values in the arguments already make EXEC fail at op.
+func (t *transaction) checkWrites(op operation) error {
+	ks := &t.overwritten
+	ks.keys, ks.states = t.keys, append(ks.states, make([]state, len(t.keys)-len(ks.states))...)
+	if op.access == command.Overwrite {
+		op.call.Apply(ks)
+	} else if op.access != command.Read {
+		for _, key := range op.keys {
+			*ks.Entry(key) = command.Entry{}
+		}
+	}
+	if ks.writtenBytes() > distrib.MaxTxnBytes {
+		return errTooManyBytes
+	}
+	return nil
 }
 
 func (c *conn) multi([][]byte) (command.Reply, error) {
@@ -84,8 +105,9 @@ func (c *conn) exec() (whole operation, err error) {
 	}
 	t.watched = c.watched
 	c.transaction, c.watched = nil, watchSet{}
-	whole = operation{keys: t.keys, level: linearizable, apply: t.apply}
+	whole = operation{keys: t.keys, level: linearizable, apply: t.apply, argBytes: t.bytes}
 	for _, op := range t.operations {
+		whole.scripts = append(whole.scripts, op.scripts...)
 		whole.mayAddKeys = whole.mayAddKeys || op.mayAddKeys
 		if op.access != command.Read {
 			whole.access = command.Modify

@@ -1,7 +1,10 @@
 package resp
 
 import (
+	"bytes"
+	"errors"
 	"hash/maphash"
+	"regexp"
 	"slices"
 	"sync/atomic"
 
@@ -12,17 +15,21 @@ import (
 //
 // A script may use keys that are not in KEYS:
 //
-//  1. The worker stops at a command on such keys, discards the script's writes, and names the keys.
-//  2. The operation fails with a missingKeysError, so that nothing is written.
+//  1. The worker stops at a command on such keys, discards the script's writes, and names the keys
+//     that the script has used so far.
+//  2. The operation fails with errMissingKeys, so that nothing is written.
 //  3. The request waits for all earlier ones of its pipeline, and keeps later ones from starting.
-//  4. It runs again, with those keys added.
+//  4. It runs again, on those keys and the declared ones.
 //
 // Step 3 comes too late if a later request on one of the keys has already started. The script then
 // fails, because it would take effect out of order. To make that rare, a script keeps later
-// requests from starting from the outset, unless it has so far used only declared keys on this
-// node.
+// requests from starting from the outset, unless it is expected to use only declared keys.
+//
+// A key's name may depend on data that other clients change. From its second step 2 on, a request
+// that may write therefore keeps holding its keys, and keeps its priority.
 
-// maxAdditions limits how often a script or a request runs again with further keys.
+// maxAdditions limits how often a script or a request runs again with further keys. A request
+// that drops a key counts from 0 again, so only its deadline limits it.
 const maxAdditions = 8
 
 const (
@@ -32,16 +39,24 @@ const (
 		"has already started on that key; nothing was written"
 )
 
-// missingKeysError lists the keys that an operation needs, and that its keyspace lacks.
-type missingKeysError struct{ keys keyList }
+// errMissingKeys means that the keyspace lacks some of operation.neededKeys.
+var errMissingKeys = errors.New("the script needs further keys")
 
-func (*missingKeysError) Error() string { return "the script needs further keys" }
+// neededKeys returns the declared keys, and those that the scripts have asked for.
+func (op *operation) neededKeys() keyList {
+	keys := keyList(nil).with(op.keys...)
+	for _, s := range op.scripts {
+		keys = keys.with(s.keys...)
+	}
+	return keys
+}
 
-// isolate performs step 3 for a request that needs further keys.
+// isolate performs step 3 for a request that needs the given keys.
 func (p *pipeline) isolate(r *request, keys keyList) (err error) {
+	isAdded := func(key []byte) bool { return keys.index(key) >= 0 && keyList(r.op.keys).index(key) < 0 }
 	p.update(func() {
 		for _, later := range p.requests[slices.Index(p.requests, r)+1:] {
-			if slices.ContainsFunc(later.op.keys, func(key []byte) bool { return keys.index(key) >= 0 }) {
+			if later.isStarted && slices.ContainsFunc(later.op.keys, isAdded) {
 				err = errOvertaken
 			}
 		}
@@ -71,8 +86,20 @@ func (t *keyUseTable) find(source []byte) keyUse {
 	return keyUse{&t.entries[hash>>1%uint64(len(t.entries))], hash &^ 1}
 }
 
-// isDeclared reports whether the script has run, and has never used an undeclared key.
-func (u keyUse) isDeclared() bool { return u.entry.Load() == u.hash }
+// callOnDeclaredKey matches the start of a call whose first key is in KEYS. Its groups are the
+// command's name and the character after that key.
+var callOnDeclaredKey = regexp.MustCompile(`call\s*\(\s*['"](\w+)['"]\s*,\s*KEYS\[\w+\]\s*([,)])`)
+
+// mayAddKeys guesses whether the script uses undeclared keys. It consults the source only if the
+// script has not run yet.
+func (u keyUse) mayAddKeys(source []byte) bool {
+	if entry := u.entry.Load(); entry&^1 == u.hash {
+		return entry != u.hash
+	}
+	calls := callOnDeclaredKey.FindAllSubmatch(source, -1)
+	hasFurtherKeys := func(call [][]byte) bool { return call[2][0] == ',' && !command.HasOneKey(call[1]) }
+	return len(calls) != bytes.Count(source, []byte("call")) || slices.ContainsFunc(calls, hasFurtherKeys)
+}
 
 // record notes one run of the script.
 func (u keyUse) record(undeclared bool) {

@@ -1,8 +1,10 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"math"
 	"strings"
 	"time"
 
@@ -117,6 +119,31 @@ func (t *transaction) current(i int) *api.GetResponse {
 	}
 }
 
+// checkExpiry returns protocol.ErrConflict if one value has expired, while another one that expires
+// no later was read before that. Only a register can declare a value expired, so the transaction
+// has to read again.
+func (t *transaction) checkExpiry() error {
+	now, err := t.server.opts.Time.Now()
+	if err != nil {
+		return err
+	}
+	lastExpired, firstAlive := int64(0), int64(math.MaxInt64)
+	for _, read := range t.reads {
+		for _, s := range read.Record {
+			switch v := &s.Value; {
+			case !v.Deleted && v.Expires != 0:
+				firstAlive = min(firstAlive, v.Expires)
+			case v.Deleted && v.Expires <= now.Latest.UnixMilli(): // a later time is from a wrong clock
+				lastExpired = max(lastExpired, v.Expires)
+			}
+		}
+	}
+	if firstAlive <= lastExpired {
+		return protocol.ErrConflict
+	}
+	return nil
+}
+
 // failure converts the error of a transaction.
 func (t *transaction) failure(ctx context.Context, err error) *api.Failure {
 	a, cause := t.opInfo, err
@@ -184,6 +211,10 @@ type Transaction struct {
 	// Reserve reports whether the transaction may use that much memory in total. It runs on the
 	// caller's goroutine.
 	Reserve func(bytes int) bool
+	// Keeps is as in protocol.Request. It needs MayWrite and Turn.
+	Keeps func(key int) bool
+	// Turn, if not nil, points to txn.Request.Turn. Transact sets it if it keeps any keys.
+	Turn *uint64
 }
 
 // CanTransact reports whether the cluster's version has transactions.
@@ -207,9 +238,11 @@ func (s *Server) Transact(ctx context.Context, q *Transaction) (distrib.Timestam
 	var refusal error
 	var r txn.Result
 	if err == nil {
+		turn := cmp.Or(q.Turn, new(uint64))
+		t.Keeps, t.Turn = q.Keeps, *turn
 		r, err = t.run(ctx, func() (writes []protocol.Write, _ error) {
 			at, err := s.timestamp()
-			if err != nil {
+			if err = cmp.Or(err, t.checkExpiry()); err != nil {
 				return nil, err
 			}
 			current := make([]*api.GetResponse, len(t.reads))
@@ -222,6 +255,7 @@ func (s *Server) Transact(ctx context.Context, q *Transaction) (distrib.Timestam
 			}
 			return writes, refusal
 		}, q.Reserve)
+		*turn = cmp.Or(r.Turn, *turn)
 	}
 	if missingBytes(err) > 0 {
 		return 0, err

@@ -26,14 +26,15 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 	} {
 		t.Log(refusal)
 		s.expect(refusal...)
-		s.expect("ping", "PONG", "hello 3", "map", "cambium.namespace", "$", "eval return(1) 0", "1")
+		s.expect("ping", "PONG", "hello 3", "map", "cambium.namespace", "$")
 		for _, onKeys := range []string{
-			"get k", "set k lost", "mset k lost j 1", "del k", "eval return(redis.call('del',KEYS[1])) 1 k",
+			"get k", "set k lost", "mset k lost j 1", "del k", "eval return(redis.call('del',KEYS[1])) 1 k", "eval return(redis.call('del','k')) 0",
 			"flushdb", "flushall", "scan 0", "keys *", "dbsize", "randomkey",
 		} {
 			s.expect(onKeys, keysDisabled)
 		}
-		s.expect("multi", "OK", "del k", keysDisabled, "exec", "EXECABORT", "watch k", keysDisabled, "reset", "RESET", "get k", "kept")
+		s.expect("multi", "OK", "del k", keysDisabled, "eval return(1) 0", keysDisabled, "exec", "EXECABORT")
+		s.expect("watch k", keysDisabled, "reset", "RESET", "get k", "kept")
 	}
 
 	// Each command lifts only its own refusal.
@@ -58,6 +59,7 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 }
 
 func testDatabases(t *testing.T, n *node.Node, s session) {
+	s.expect("select 13", "OK", "eval return(redis.call('exists','k')) 0", "0", "select 0", "OK") // its first use
 	s.expect("set k 0", "OK", "select 1", "OK", "get k", "redis: nil", "set k 1", "OK", "select 15", "OK", "set k 15", "OK", "set j 15", "OK")
 	first := connect(t, redis.Options{Addr: n.RESPAddr(), DB: 1})
 	first.expect("cambium.namespace", "redis-db1$", "get k", "1$", "dbsize", "1", "flushdb", "OK", "keys *", `\[\]`)

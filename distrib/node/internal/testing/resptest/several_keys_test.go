@@ -10,12 +10,16 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
@@ -114,6 +118,14 @@ func TestLimitsOfSeveralKeys(t *testing.T) {
 	large := make([]byte, 9<<20)
 	require.Regexp(t, tooLarge, s.do("msetnx", "a", large, "b", large))
 	s.expect("multi", "OK", "setrange a 9000000 x", "QUEUED", "setrange b 9000000 x", "QUEUED", "exec", tooLarge, "dbsize", "0")
+	s.expect("multi", "OK")
+	for _, args := range [][]any{{"set", "a", large}, {"del", "a"}, {"set", "b", large}, {"set", "b", large}} {
+		require.Equal(t, "QUEUED", s.do(args...))
+	}
+	s.expect("discard", "OK", "multi", "OK")
+	require.Equal(t, "QUEUED", s.do("set", "a", large))
+	require.Regexp(t, tooLarge, s.do("set", "b", large))
+	s.expect("set c 1", tooLarge, "exec", "EXECABORT .*16 MiB", "multi", "OK", "eval return 1 "+strings.Repeat("k", 1025), "ERR .*key", "discard", "OK")
 	require.Equal(t, "OK", s.do("mset", "a", large, "b", large))
 	s.expect("exists a b", "2", "rename a b", tooLarge, "rename a c", "OK", "strlen c", fmt.Sprint(len(large)), "del b c", "2")
 	expectFallbacks(6)
@@ -125,7 +137,7 @@ func testUndeclaredKeys(t *testing.T, n *node.Node, s session) {
 	require.Equal(t, "2", s.do("eval", increment, 1, "k1", 9))
 	require.Regexp(t, "^CROSSSLOT more than 8", s.do("eval", increment, 0, 9))
 	s.expect("multi", "OK", "incr k1", "QUEUED")
-	s.do("eval", increment, 0, 9)
+	s.do("eval", increment, 0, 10)
 	s.expect("exec", "CROSSSLOT more than 8", "mget k1 k8 k9", `\[2 2 1\]`, "eval_ro return(redis.call('get','k9')) 1 k1", "1")
 	require.Contains(t, s.do("eval", "redis.call('set', KEYS[1], 1) redis.call('set', 'b', 2) error('late')", 1, "a"), "late")
 	s.expect("mget a b", `\[1 2\]`, "select 1", "OK", "set a 1", "OK", "copy a b db 0", "ERR COPY to another", "eval return(redis.call('copy','a','b','db',1)) 0", "1")
@@ -198,4 +210,42 @@ func testConcurrentKeys(t *testing.T, n *node.Node, s session) {
 	}
 	all.Wait()
 	s.expect("mget from to", `\[0 100\]`)
+}
+
+// testKeysFromData runs scripts whose undeclared keys change with every run.
+func testKeysFromData(t *testing.T, n *node.Node, s session) {
+	const clients, rounds = 32, 4
+	const addJob = "local id = redis.call('incr', KEYS[1]) redis.call('hset', 'job:' .. id, 'a', 1) redis.call('set', 'log:' .. id, 1) return id"
+	var all sync.WaitGroup
+	for range clients {
+		c := connect(t, redis.Options{Addr: n.RESPAddr()})
+		all.Go(func() {
+			for range rounds {
+				assert.Regexp(t, `^\d+$`, c.do("eval", addJob, 1, "id"))
+			}
+		})
+	}
+	all.Wait()
+	s.expect("get id", fmt.Sprint(clients*rounds), "dbsize", fmt.Sprint(1+2*clients*rounds))
+	require.Regexp(t, "^TRYAGAIN", s.do("eval", "local t = redis.call('time') redis.call('set', t[1] .. t[2] .. math.random(1e9), 1)", 0))
+}
+
+// testSimultaneousExpiry delays a script at its second key until both keys have expired.
+func testSimultaneousExpiry(t *testing.T, n *node.Node, s session) {
+	conn, err := grpc.NewClient(n.Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(t, err)
+	defer conn.Close()
+	at := time.Now().Add(700 * time.Millisecond).UnixMilli()
+	s.expect(fmt.Sprint("set a 1 pxat ", at), "OK", fmt.Sprint("set b 1 pxat ", at), "OK")
+	oldest := &api.TxnRequest{Items: []*api.TxnItem{{Key: []byte("b")}}, KeepKeys: true, Turn: 1}
+	_, err = api.NewKVClient(conn).Txn(t.Context(), oldest)
+	require.NoError(t, err)
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	other := connect(t, redis.Options{Addr: n.RESPAddr()})
+	reader.Go(func() { // it goes before the script, and finds b expired
+		time.Sleep(time.Until(time.UnixMilli(at + 400)))
+		other.do("get", "b")
+	})
+	require.NotEqual(t, "1", s.do("eval", "return redis.call('exists', KEYS[1], KEYS[2])", 2, "a", "b"))
 }

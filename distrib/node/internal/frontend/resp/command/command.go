@@ -225,6 +225,12 @@ func Parse(args [][]byte) (Call, error) {
 	return c, nil
 }
 
+// HasOneKey reports whether the first argument of a command is its only key.
+func HasOneKey(name []byte) bool {
+	s := specs[Name(name)]
+	return s != nil && s.keys == firstKey
+}
+
 // Name returns a command name or an option in lowercase. It shortens one that is too long to exist.
 func Name(arg []byte) string { return strings.ToLower(string(arg[:min(len(arg), 64)])) }
 

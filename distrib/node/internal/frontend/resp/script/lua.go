@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
@@ -33,8 +34,8 @@ var refusalCode = regexp.MustCompile(`^(ERR|NOPERM|OOM) `)
 func evaluate(ctx context.Context, r *Request) (result *Result) {
 	defer func() {
 		reason := recover()
-		if len(r.missing) > 0 {
-			result = &Result{Missing: r.missing}
+		if r.lacksKey {
+			result = &Result{Needed: r.used}
 		} else if reason != nil { // see refuse
 			text := fmt.Sprint(reason)
 			if !refusalCode.MatchString(text) {
@@ -166,11 +167,13 @@ func (r *Request) call(l *lua.LState) command.Reply {
 // that. It names at most one key more than a transaction can have.
 func (r *Request) requireEntries(keys [][]byte) {
 	for _, key := range keys {
-		if r.Entry(key) == nil && len(r.missing) <= distrib.MaxTxnKeys {
-			r.missing = append(r.missing, key)
+		isUsed := func(other []byte) bool { return bytes.Equal(key, other) }
+		if len(r.used) <= distrib.MaxTxnKeys && !slices.ContainsFunc(r.used, isUsed) {
+			r.used = append(r.used, key)
 		}
+		r.lacksKey = r.lacksKey || r.Entry(key) == nil
 	}
-	refuseIf(len(r.missing) > 0, "a key without an entry")
+	refuseIf(r.lacksKey, "a key without an entry")
 }
 
 // sharedError matches the errors of commands that have the same text in Redis.

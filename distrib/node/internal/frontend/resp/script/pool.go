@@ -36,7 +36,8 @@ type Request struct {
 	Database    int     // as in command.Call
 	ReadOnly    bool    // commands that write fail
 
-	missing [][]byte // becomes Result.Missing
+	used     [][]byte // the distinct keys of the commands so far
+	lacksKey bool     // one of them has no entry
 }
 
 // Entries holds the states of keys.
@@ -54,9 +55,10 @@ func (r *Request) Entry(key []byte) *command.Entry {
 type Result struct {
 	Reply   command.Reply
 	Written Entries
-	// Missing, if not empty, lists the keys of a command that Request.Entries lacks. The script has
-	// stopped at that command, and the other fields are empty.
-	Missing [][]byte
+	// Needed, if not empty, means that the script has stopped at a command on a key that
+	// Request.Entries lacks. It lists the keys of that command and of all earlier ones. The other
+	// fields are then empty.
+	Needed [][]byte
 }
 
 const (

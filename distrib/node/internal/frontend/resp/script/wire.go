@@ -109,11 +109,11 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 
 // sendResult sends the size of a result, and then the result as one message.
 func (p *pipe) sendResult(r *Result) {
-	missing := command.Array()
-	for _, key := range r.Missing {
-		missing.Items = append(missing.Items, command.Bulk(key))
+	needed := command.Array()
+	for _, key := range r.Needed {
+		needed.Items = append(needed.Items, command.Bulk(key))
 	}
-	m := command.Array(r.Reply, entriesMessage(r.Written), missing)
+	m := command.Array(r.Reply, entriesMessage(r.Written), needed)
 	p.send(command.Int(int64(m.Size())), m)
 }
 
@@ -124,7 +124,7 @@ func (p *pipe) receiveResult() *Result {
 	}
 	r := &Result{Reply: m[0], Written: p.entriesOf(m[1])}
 	for _, key := range m[2].Items {
-		r.Missing = append(r.Missing, key.Bytes)
+		r.Needed = append(r.Needed, key.Bytes)
 	}
 	return r
 }
