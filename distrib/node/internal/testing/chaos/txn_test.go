@@ -211,7 +211,8 @@ func TestTransactions(t *testing.T) {
 			t.Logf("%s: %d commits, %d snapshots", l.name, l.commits.Load(), l.snapshots.Load())
 			r.report.Violations = append(r.report.Violations, l.violations...)
 		}
-		t.Logf("TxnStatus has confirmed %d transactions; %d transfers have stayed unknown", native.resolved.Load(), len(both[0].bank.unknown)+len(both[1].bank.unknown))
+		t.Logf("TxnStatus has confirmed %d transactions; %d transfers have stayed unknown",
+			native.resolved.Load(), len(both[0].bank.unknown)+len(both[1].bank.unknown))
 		return err
 	})
 	requireCorrect(t, r, err)

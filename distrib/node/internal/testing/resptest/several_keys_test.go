@@ -140,7 +140,8 @@ func testUndeclaredKeys(t *testing.T, n *node.Node, s session) {
 	s.do("eval", increment, 0, 10)
 	s.expect("exec", "CROSSSLOT more than 8", "mget k1 k8 k9", `\[2 2 1\]`, "eval_ro return(redis.call('get','k9')) 1 k1", "1")
 	require.Contains(t, s.do("eval", "redis.call('set', KEYS[1], 1) redis.call('set', 'b', 2) error('late')", 1, "a"), "late")
-	s.expect("mget a b", `\[1 2\]`, "select 1", "OK", "set a 1", "OK", "copy a b db 0", "ERR COPY to another", "eval return(redis.call('copy','a','b','db',1)) 0", "1")
+	s.expect("mget a b", `\[1 2\]`, "select 1", "OK", "set a 1", "OK", "copy a b db 0", "ERR COPY to another",
+		"eval return(redis.call('copy','a','b','db',1)) 0", "1")
 
 	// A script that has used only declared keys does not hold up its pipeline. The first script
 	// delays it, so that the SET starts before the undeclared key is known.
