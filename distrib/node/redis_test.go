@@ -2,11 +2,13 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -76,21 +78,26 @@ func TestRedisReadsChangingKeysOnFullDisk(t *testing.T) {
 	c.awaitRegisters()
 	for _, n := range c.nodes {
 		do, exists := redisSession(t, n.RESPAddr(), 0, "LINEARIZABLE"), []any{"EXISTS"}
-		for i := range 40 {
+		for i := range 256 {
 			exists = append(exists, i)
 			require.Equal(t, "OK", do("SET", i, 1))
 		}
 		full.Store(true)
 		require.Eventually(t, n.reserve.Full, time.Minute, 10*time.Millisecond)
 		var deleter sync.WaitGroup
-		deleter.Go(func() {
-			for _, key := range exists[1:] {
-				do("DEL", key)
-			}
-		})
-		for count := ""; count != "0" && !t.Failed(); {
-			count = do(exists...)
-			assert.Regexp(t, `^\d+$`, count)
+		for keys := range slices.Chunk(exists[1:], 64) {
+			deleter.Go(func() {
+				for _, key := range keys {
+					assert.Equal(t, "1", do("DEL", key))
+				}
+			})
+		}
+		reader := redis.NewClient(&redis.Options{Addr: n.RESPAddr(), ReadTimeout: -1, MaxRetries: -1})
+		t.Cleanup(func() { _ = reader.Close() })
+		for done := false; !done && !t.Failed(); {
+			count, err := reader.Do(t.Context(), exists...).Int()
+			assert.NotContains(t, fmt.Sprint(err), "no space left")
+			done = err == nil && count == 0
 		}
 		deleter.Wait()
 	}
