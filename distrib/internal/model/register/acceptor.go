@@ -82,8 +82,8 @@ type Request struct {
 	// Replaces means that the round of a Prepare or Query has a write that may replace all
 	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
-	// Intends and Resolves mean that the round of an Accept stores a new intent, and that it has a
-	// Resolve. An acceptor with a full disk refuses the former, and must allow the latter.
+	// Intends and Resolves mean that the round of an Accept stores a new intent, and that it ends
+	// one. An acceptor with a full disk refuses the former, and must allow the latter.
 	Intends, Resolves bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot

@@ -1,6 +1,7 @@
 package register
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math"
 	"slices"
@@ -96,12 +97,13 @@ func (v *Value) endIntent(o *Operation) (verdict Verdict, changed bool) {
 		return AlreadyApplied, true
 	}
 	// The write replaces only the versions that were read, so a racing eventual write survives.
-	id, past := o.Txn.ID, v.withReapedDots(o.Context)
+	id := o.Txn.ID
+	if !v.write(cmp.Or(id, held.Attempt), o.Value, v.withReapedDots(o.Context)) {
+		v.nextVersion() // such a write has a forged context, by which it has overwritten this one
+	}
 	if id == (distrib.OpID{}) {
-		v.write(held.Attempt, o.Value, past)
 		return Done, true
 	}
-	v.write(id, o.Value, past)
 	entry := HistoryEntry{Op: id, Time: max(o.Value.Time, o.Since), Version: v.Version, Checksum: o.Checksum}
 	if !v.appendHistory(entry, o.Earliest) {
 		v.EvictedUpTo = max(v.EvictedUpTo, entry.Time)

@@ -203,7 +203,7 @@ func (q *Request) endWithoutWrites(r Registers, releases []Step, result Result, 
 	if len(steps) > 0 {
 		r(steps...)
 	}
-	if q.Retried && !mutants.Enabled(mutants.RejectWithoutCancel) {
+	if q.Retried && !errors.Is(refusal, ErrConflict) && !mutants.Enabled(mutants.RejectWithoutCancel) {
 		// An earlier request may still arrive, and find that its conditions hold again.
 		if other, err := Status(r, q); !errors.Is(err, ErrCancelled) {
 			return other, err

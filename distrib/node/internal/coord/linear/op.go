@@ -359,6 +359,8 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 	o.proposer = nil
 	r.Op = o.id
 	switch {
+	case errors.Is(o.cancelCause, errAttemptEnded): // an error would send the Intend to the next owner
+		o.finish(newResult(register.Result{Op: o.id, Outcome: register.OK, Verdict: register.Mismatch}), nil)
 	case r.Verdict == register.Held:
 		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, heldError(cmp.Or(o.cancelCause, end.pushErr))))
 	case r.Outcome == register.OK:

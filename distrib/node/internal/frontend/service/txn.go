@@ -74,6 +74,9 @@ func (t *transaction) run(ctx context.Context, decide func() ([]protocol.Write, 
 	t.Reserve = func(bytes int) bool { return reserve(steps + bytes) }
 	t.Decide = func(reads []protocol.Read) (_ []protocol.Write, err error) {
 		t.reads = reads
+		if err := t.checkExpiry(); err != nil {
+			return nil, err
+		}
 		writes, err = decide()
 		return writes, err
 	}
@@ -242,7 +245,7 @@ func (s *Server) Transact(ctx context.Context, q *Transaction) (distrib.Timestam
 		t.Keeps, t.Turn = q.Keeps, *turn
 		r, err = t.run(ctx, func() (writes []protocol.Write, _ error) {
 			at, err := s.timestamp()
-			if err = cmp.Or(err, t.checkExpiry()); err != nil {
+			if err != nil {
 				return nil, err
 			}
 			current := make([]*api.GetResponse, len(t.reads))
