@@ -26,15 +26,20 @@ import (
 //     Distributed Database Systems", 1978).
 //  5. A transaction whose coordinator does not respond has no grace period, and goes last. The
 //     intents that a dead node has queued would otherwise hold the key one after another.
+//  6. A transaction that has kept the key precedes all others with its next attempt, which relies
+//     on an unchanged key. That happens at most maxHandovers times in a row.
 //
 // An operation on one key thus waits for only one transaction, and every transaction eventually
 // becomes the oldest. Times affect only progress, because it is always safe to push an attempt.
 type waiting struct {
-	ops     []completion
-	intent  *register.Intent // as of the latest verdict; nil once it has been pushed
-	pushAt  time.Time        // when to push intent; zero once that has begun
-	pushing int              // the calls of Options.Push in flight
+	ops       []completion
+	intent    *register.Intent // as of the latest verdict; nil once it has been pushed
+	pushAt    time.Time        // when to push intent; zero once that has begun
+	pushing   int              // the calls of Options.Push in flight
+	handovers int              // consecutive uses of step 6
 }
+
+const maxHandovers = 8
 
 // wait makes an operation with the verdict Held wait. stamp is the hybrid logical clock's time.
 func (kp *keyProposer) wait(stamp distrib.Timestamp, end completion) {
@@ -124,6 +129,7 @@ func (kp *keyProposer) cancelIntends(attempt distrib.OpID) {
 // parks those that an open turn excludes.
 func (kp *keyProposer) stopWaiting(w *actions) (list []*linearizableOp) {
 	slices.SortStableFunc(kp.waiting.ops, func(a, b completion) int { return cmp.Compare(a.priority(), b.priority()) })
+	kp.waiting.handOver()
 	var abandoned []*linearizableOp
 	for _, end := range kp.waiting.ops {
 		switch {
@@ -139,6 +145,22 @@ func (kp *keyProposer) stopWaiting(w *actions) (list []*linearizableOp) {
 	}
 	kp.waiting.ops = nil
 	return append(list, abandoned...)
+}
+
+// handOver performs step 6.
+func (q *waiting) handOver() {
+	i := slices.IndexFunc(q.ops, func(c completion) bool {
+		return c.op.Kind == register.Intend && c.priority() == c.result.Intent.Priority
+	})
+	switch {
+	case len(q.ops) == 0:
+	case i < 0 || q.handovers == maxHandovers:
+		q.handovers = 0
+	default:
+		q.handovers++
+		next := q.ops[i]
+		q.ops = slices.Insert(slices.Delete(q.ops, i, i+1), 0, next)
+	}
 }
 
 // onPushed resumes or fails the operations that still wait for the intent. They exist after a

@@ -270,3 +270,25 @@ func TestContendedLargeValue(t *testing.T) {
 	}
 	s.until("all transactions end", func() bool { return done == 30 })
 }
+
+// A read-modify-write loop that keeps its keys must succeed beside clients that overwrite them
+// without a pause.
+func TestKeptKeysPrecedePuts(t *testing.T) {
+	s := newTxnScript(t, 2)
+	for _, n := range s.nodes {
+		s.repeat(n, putRequest(s.keys[0]), 0)
+	}
+	s.run(s.now + 100*time.Millisecond)
+	read := txnRequest("", s.keys...)
+	read.GetTxn().KeepKeys = true
+	r := s.call(s.nodes[0], read).GetTxn()
+	for attempt := 1; attempt == 1 || !r.Applied; attempt++ {
+		require.LessOrEqual(t, attempt, 2)
+		q := txnRequest("new", s.keys...)
+		q.GetTxn().KeepKeys, q.GetTxn().Turn = true, r.Turn
+		for i, item := range q.GetTxn().Items {
+			item.Expect = &api.TxnItem_ExpectContext{ExpectContext: r.Results[i].Current.Context}
+		}
+		r = s.call(s.nodes[0], q).GetTxn()
+	}
+}
