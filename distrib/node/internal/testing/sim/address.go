@@ -45,6 +45,17 @@ func (p *process) knowsAddr(id uint64) bool {
 	return addr == p.w.nodes[id-1].addr
 }
 
+// hasLost reports whether p and q cannot find each other. Both have moved, the metadata store is
+// down, and no node that either can reach knows the other's address.
+func (p *process) hasLost(q *process) bool {
+	knows := func(a, b *process) bool {
+		return slices.ContainsFunc(p.w.nodes, func(n *node) bool {
+			return (n == a.n || (n.process != nil && a.n.reaches(n) && a.knowsAddr(n.id))) && n.running.knowsAddr(b.n.id)
+		})
+	}
+	return !p.w.meta.available() && p.View() != nil && q.View() != nil && !knows(p, q) && !knows(q, p)
+}
+
 // needsNewJoin reports whether p is looking for its cluster, although all nodes in its join list
 // have moved. The runbook tells the operator to update that list.
 func (p *process) needsNewJoin() bool {

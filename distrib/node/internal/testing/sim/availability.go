@@ -175,7 +175,7 @@ func (t *trial) applies() bool {
 // soundAndConnected returns the processes that are sound for a key and can reach the earlier ones.
 func (w *world) soundAndConnected(list []*process, key []byte) (left []*process) {
 	for _, p := range list {
-		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] }
+		isCut := func(q *process) bool { return w.cut[p.n.id][q.n.id] || w.cut[q.n.id][p.n.id] || p.hasLost(q) }
 		if p.isSound(key) && !slices.ContainsFunc(left, isCut) {
 			left = append(left, p)
 		}
