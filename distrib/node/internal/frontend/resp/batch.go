@@ -98,7 +98,7 @@ func (c *conn) start(r *request) {
 			<-previous.done
 		}
 		for requests := c.batches.take(b); len(requests) > 0; {
-			executed, err := c.execute(c.pipeline.start(requests))
+			executed, err := c.execute(c.pipeline.awaitStart(requests))
 			if err != nil {
 				failAll(executed, err)
 			}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -27,7 +28,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	case count > int64(len(rest)):
 		return op, errors.New("the number of keys can't be greater than the number of args")
 	}
-	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Database: c.selection.Database}
+	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Database: c.selection.Database, Seed: rand.Uint64()}
 	for _, key := range r.Keys {
 		if err := distrib.CheckKey(key); err != nil {
 			return op, err
@@ -40,13 +41,18 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	} else { // in a transaction, the error is part of the reply to EXEC
 		return constantOperation(command.Error("NOSCRIPT No matching script. Please use EVAL.").Reply()), nil
 	}
-	op.keys, op.level = r.Keys, linearizable
+	if err != nil {
+		return op, err
+	}
+	op = operation{keys: r.Keys, level: linearizable}
 	if r.ReadOnly = strings.HasSuffix(name, "_ro") || c.checkWrite() != nil; !r.ReadOnly {
 		op.access = command.Modify
 	}
 	call := &scriptCall{conn: c, request: r, keys: keyList(nil).with(r.Keys...), use: c.server.keyUses.find(r.Source)}
-	op.apply, op.scripts, op.mayAddKeys = call.apply, []*scriptCall{call}, call.use.mayAddKeys(r.Source)
-	return op, err
+	op.apply = call.apply
+	op.scripts = []*scriptCall{call}
+	op.mayAddKeys = call.use.mayAddKeys(r.Source)
+	return op, nil
 }
 
 // scriptCall is a script with its arguments.
@@ -87,11 +93,13 @@ func (s *scriptCall) apply(ks *keyspace, reserve reserveFunc) (command.Reply, er
 func (s *scriptCall) run(ks *keyspace, reserve reserveFunc) (*script.Result, error) {
 	r := s.request
 	r.Entries, r.Now = make(script.Entries, len(s.keys)), ks.now
-	for _, key := range s.keys {
-		if ks.keys.index(key) < 0 {
+	for i, key := range s.keys {
+		j := ks.keys.index(key)
+		if j < 0 {
 			return nil, errMissingKeys
 		}
-		r.Entries[string(key)] = ks.Entry(key)
+		s.keys[i] = ks.keys[j] // no memory is reserved for a copy in each script of a transaction
+		r.Entries[string(key)] = &ks.states[j].Entry
 	}
 	return s.conn.runScript(&r, reserve)
 }

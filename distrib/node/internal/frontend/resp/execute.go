@@ -36,7 +36,7 @@ type operation struct {
 	apply func(*keyspace, reserveFunc) (command.Reply, error)
 	call  *command.Call // nil for a script or a transaction
 
-	scripts  []*scriptCall
+	scripts  []*scriptCall // its own or those of its commands; each knows the keys that it needs
 	argBytes int           // the size of the arguments
 	spent    time.Duration // the part of commandTimeout that earlier runs have used
 
@@ -45,6 +45,9 @@ type operation struct {
 }
 
 func (op *operation) addTime(since time.Time) { op.spent += time.Since(since) }
+
+// isOutOfTime reports whether too little of commandTimeout remains for another run.
+func (op *operation) isOutOfTime() bool { return op.spent > commandTimeout-minSwapTime }
 
 // run is like op.apply, but it also reserves the values and the reply, and checks their sizes.
 func (op *operation) run(ks *keyspace, reserve, reserveReply reserveFunc) (command.Reply, error) {
@@ -109,7 +112,8 @@ func (c *conn) locate(key []byte) location { return location{c.namespace(), stri
 func (c *conn) execute(requests []*request) (executed []*request, err error) {
 	r := requests[0]
 	keys := keyList(nil).with(r.op.keys...)
-	for additions := 0; ; {
+	defer c.releaseKept(r)
+	for {
 		if len(keys) <= 1 {
 			executed, err = c.executeOnKey(requests, keys)
 		} else {
@@ -120,20 +124,21 @@ func (c *conn) execute(requests []*request) (executed []*request, err error) {
 			return executed, err
 		}
 		needed := r.op.neededKeys()
-		additions++
-		if slices.ContainsFunc(keys, func(key []byte) bool { return needed.index(key) < 0 }) {
-			additions = 0 // the data has changed
+		r.additions++
+		if hasDroppedKey(keys, needed) {
+			r.additions = 0 // the data has changed
 		}
 		switch {
-		case additions > maxAdditions:
+		case r.additions > maxAdditions:
 			return executed, errTooManyAdditions
-		case r.op.spent > commandTimeout-minSwapTime:
+		case r.op.isOutOfTime():
 			return executed, errContended
 		}
 		if err := c.pipeline.isolate(r, needed); err != nil {
 			return executed, err
 		}
-		keys, r.isIsolated = needed, true
+		keys = needed
+		r.isIsolated = true
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -21,7 +22,8 @@ import (
 //  1. It scans for the latest timestamp. The local clock is not an upper bound, because a
 //     hybrid clock runs ahead after a restart.
 //  2. It announces itself. All nodes pause their updates, such as INCR and EXPIRE, which would
-//     otherwise rewrite an old value with a timestamp after the cutoff.
+//     otherwise rewrite an old value with a timestamp after the cutoff. Writes to several keys
+//     pause too.
 //  3. It reads the nodes' clocks. The cutoff is the latest of them and of the result of step 1.
 //  4. It waits until every clock has passed the cutoff.
 //  5. It announces the cutoff. The updates resume, and delete an old value before they use its key.
@@ -93,6 +95,8 @@ type flush struct {
 	prefix     string
 	namespaces []string
 	cutoff     service.Cutoff // 0 before step 5
+
+	mustRescan atomic.Bool // a delete may have missed a covered version
 }
 
 // deleteAll flushes the keys that start with prefix.
@@ -135,6 +139,9 @@ func (f *flush) deleteAnnounced(latest distrib.Timestamp) error {
 	}
 	f.cutoff = service.Cutoff(latest)
 	f.announce()
+	if err := f.whileAnnounced(f.deleteCovered); err != nil || !f.mustRescan.Load() {
+		return err
+	}
 	return f.whileAnnounced(f.deleteCovered)
 }
 
@@ -275,6 +282,9 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 			r, err = s.swap(ctx, at, &state{Entry: absent, context: r.Current.Context}, 0, commandTimeout)
 		}
 		hasLaterSibling := len(r.GetCurrent().GetSiblings()) > 1 && !r.Swapped
+		if hasLaterSibling { // seen lacks the write of such a transaction, and only a scan can add it
+			f.mustRescan.Store(true)
+		}
 		mayBeTooLarge := hasSiblings && (isTooLarge(err) || isOverload(err)) // a large swap does not wait for memory
 		if mustSwap || !(hasLaterSibling || mayBeTooLarge) {
 			return err

@@ -18,6 +18,9 @@ import (
 //  2. The requests finish in any order. Each reply is encoded once all earlier ones have been.
 //  3. A second goroutine, the writer, sends the encoded replies.
 //
+// A script that may use undeclared keys is exclusive: later requests start only after it has
+// finished. See undeclared.go.
+//
 // Many clients send a whole pipeline before they read. If its replies exceed the limit, the client
 // and the reader would wait for each other. The pipeline then overflows: the reader continues, but
 // refuses every command until the client has read the replies. It only counts these refusals, so
@@ -44,7 +47,10 @@ type request struct {
 	protocol int
 	reply    command.Reply
 	finished bool
-	turn     uint64 // as in service.Transaction
+
+	additions int     // see maxAdditions
+	kept      keyList // the keys on which the latest run has left its intents
+	priority  uint64  // as in service.Transaction.Turn
 
 	isStarted     bool // it is running, or has run
 	isIsolated    bool // it has passed step 3 in undeclared.go
@@ -192,9 +198,9 @@ func (p *pipeline) append(r *request, isBacklogged func() bool) {
 	})
 }
 
-// start waits until no exclusive request precedes the first request of a batch. It marks that one
-// and the following ones that may run now as started, and returns them.
-func (p *pipeline) start(batch []*request) (started []*request) {
+// awaitStart waits until the first request of a batch may run. A request may run if no earlier one
+// is exclusive. It returns the part of the batch that may run, and marks it as started.
+func (p *pipeline) awaitStart(batch []*request) (started []*request) {
 	p.await(nil, func() bool {
 		started = batch
 		if p.exclusive > 0 {

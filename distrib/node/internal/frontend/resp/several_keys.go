@@ -3,6 +3,7 @@ package resp
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -15,8 +16,8 @@ import (
 
 // Overview of operations on several keys
 //
-// An operation on several keys is one transaction of the service. That reads or holds all keys,
-// calls the operation with their states, and commits the states that it has written. The service
+// An operation on several keys is one transaction of the service. The service reads or holds all
+// keys, calls the operation with their states, and commits the states that it has written. It
 // repeats an attempt that loses a conflict, so the operation may run several times.
 //
 // MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are separable: they can also run key by key, which is
@@ -68,11 +69,35 @@ func (c *conn) executeOnKeys(r *request, keys keyList) (command.Reply, error) {
 		reply, err = c.executeAtomically(r, keys)
 	}
 	isRefusedDelete := r.op.access == command.Delete && errors.Is(err, core.ErrDiskFull)
-	if separable && (err == errTooManyKeys || err == errTooManyBytes || isRefusedDelete) {
-		c.server.opts.OnFallback()
-		return c.executeParts(r)
+	if !separable || (err != errTooManyKeys && err != errTooManyBytes && !isRefusedDelete) {
+		return reply, err
 	}
-	return reply, err
+	if isRefusedDelete {
+		// The refusal can use up the time, and only deletes can free the disk.
+		r.op.spent = min(r.op.spent, commandTimeout-2*minSwapTime)
+	}
+	if r.op.isOutOfTime() { // the command would reach only some keys
+		return command.Null, errContended
+	}
+	c.server.opts.OnFallback()
+	return c.executeParts(r)
+}
+
+// releaseKept ends the intents that a failed request has kept for its next run. It ignores errors,
+// because other operations remove the intents after their grace period.
+func (c *conn) releaseKept(r *request) {
+	if len(r.kept) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, minSwapTime/2)
+	defer cancel()
+	memory := claim{memory: r.memory}
+	defer memory.shrink(0)
+	_, _ = c.server.opts.Transactor.Transact(ctx, &service.Transaction{
+		Namespace: c.namespace(), Keys: r.kept, MayWrite: true, Turn: &r.priority,
+		Decide:  func([]*api.GetResponse) ([]txn.Write, error) { return nil, nil },
+		Reserve: func(bytes int) bool { return memory.reserve(bytes) == nil },
+	})
 }
 
 // executeAtomically runs a request as one transaction.
@@ -84,6 +109,9 @@ func (c *conn) executeAtomically(r *request, keys keyList) (command.Reply, error
 	err := t.memory.retry(func() error { return c.gate.run(t.run) })
 	if err != nil {
 		t.reply = command.Null // from an attempt that has failed
+	}
+	if err == errTooManyBytes { // the fallback has no extension, so it must not pay for the transfer
+		r.op.spent = max(r.op.spent-t.extension, 0)
 	}
 	t.memory.shrink(t.reply.Size())
 	return t.reply, err
@@ -101,7 +129,7 @@ type atomicOp struct {
 	cutoff    service.Cutoff
 	readBytes int           // the part of memory that the service uses
 	reply     command.Reply // of the latest attempt
-	needed    keyList       // the keys to keep, if that attempt has lacked any
+	lacksKeys bool          // that attempt has ended without an error only to keep its keys
 }
 
 // run executes the transaction in the time that the request has left.
@@ -116,7 +144,8 @@ func (t *atomicOp) run() error {
 		_, err := t.transact()
 		return err
 	}
-	// Even MSET takes part, because a flush could miss the writes that are not resolved yet.
+	// Blind writes such as MSET also wait for a flush, because its scan does not see unresolved
+	// intents.
 	s := &c.server.store
 	return s.flushes.run(c.namespace(), t.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
 		t.cutoff = cutoff
@@ -138,7 +167,8 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 	c := t.conn
 	q := &service.Transaction{Namespace: c.namespace(), Keys: t.keys, MayWrite: t.request.op.access != command.Read, Decide: t.decide}
 	if q.MayWrite {
-		q.Turn, q.Keeps = &t.request.turn, func(key int) bool { return t.needed.index(t.keys[key]) >= 0 }
+		q.Turn = &t.request.priority
+		q.Keeps = func(key int) bool { return t.request.kept.index(t.keys[key]) >= 0 }
 	}
 	q.Reserve = func(bytes int) bool {
 		t.readBytes = bytes
@@ -150,7 +180,7 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 		cancel()
 		if err == nil {
 			c.server.store.retries.Earn()
-			if t.needed != nil {
+			if t.lacksKeys {
 				return 0, errMissingKeys
 			}
 			return written, nil
@@ -177,7 +207,8 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 
 // decide implements service.Transaction.Decide.
 func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ error) {
-	t.needed = nil
+	t.lacksKeys = false
+	t.request.kept = nil // this attempt has taken them over
 	empty, err := t.conn.server.store.emptyEntry()
 	if err != nil {
 		return nil, err
@@ -193,8 +224,8 @@ func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ err
 	reserve := func(bytes int) error { return t.memory.reserve(t.readBytes + bytes) }
 	// The commit record is a copy of the written values.
 	t.reply, err = t.request.op.run(ks, reserve, func(bytes int) error { return reserve(2*ks.writtenBytes() + bytes) })
-	if errors.Is(err, errMissingKeys) && t.request.isIsolated {
-		t.needed = t.request.op.neededKeys()
+	if errors.Is(err, errMissingKeys) && t.keepKeys() {
+		t.lacksKeys = true
 		return nil, nil // an error would release the keys
 	}
 	if err != nil {
@@ -211,14 +242,28 @@ func (t *atomicOp) decide(current []*api.GetResponse) (writes []txn.Write, _ err
 	return writes, t.checkTime(ks.writtenBytes())
 }
 
-// extend reports whether it has moved the deadline, to allow for writing that many bytes.
+// keepKeys selects the keys that the next run needs again. It returns false if the request may not
+// keep keys, or cannot run again.
+func (t *atomicOp) keepKeys() bool {
+	r, needed := t.request, t.request.op.neededKeys()
+	mayAdd := r.additions < maxAdditions || hasDroppedKey(t.keys, needed)
+	if !r.isIsolated || r.op.access == command.Read || !mayAdd || needed.isTooLong() || time.Until(t.deadline) < minSwapTime {
+		return false
+	}
+	r.kept = slices.DeleteFunc(needed, func(key []byte) bool { return t.keys.index(key) < 0 })
+	return true
+}
+
+// extend moves the deadline to allow for writing that many bytes. It returns false if the deadline
+// needs no change.
 func (t *atomicOp) extend(bytes int) bool {
 	missing := time.Duration(bytes)*timeoutPerByte - t.extension
-	if missing > minSwapTime {
-		t.extension += missing
-		t.deadline = t.deadline.Add(missing)
+	if missing <= minSwapTime {
+		return false
 	}
-	return missing > minSwapTime
+	t.extension += missing
+	t.deadline = t.deadline.Add(missing)
+	return true
 }
 
 // checkTime returns an error unless the deadline leaves time to commit that many bytes.

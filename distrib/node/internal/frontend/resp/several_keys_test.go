@@ -180,6 +180,36 @@ func (lateRefusal) Get(ctx context.Context, _ *api.GetRequest) (*api.GetResponse
 	return nil, statusOf(unavailable)
 }
 
+// slowRefusal fails each transaction with err, when little of commandTimeout remains.
+type slowRefusal struct {
+	*mapService
+	err error
+}
+
+func (s slowRefusal) Transact(context.Context, *service.Transaction) (distrib.Timestamp, error) {
+	time.Sleep(commandTimeout - minSwapTime/2)
+	return 0, s.err
+}
+
+func TestLateFallback(t *testing.T) {
+	tooLarge := statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonTooLarge})
+	large := strings.Repeat("x", 5<<20)
+	for _, c := range []struct {
+		command, want string
+		err           error
+	}{
+		{"MSET a 1 b 2\n", "-" + string(errContended), tooLarge},
+		{encode("MSET", "a", large, "b", large, "c", large, "d", large), "+OK", tooLarge},
+		{"DEL a b\n", ":1", errors.Join(statusOf(unavailable), core.ErrDiskFull)},
+	} {
+		s := slowRefusal{newMapService(), c.err}
+		withOptions(t, Options{Service: s, Transactor: s}, func(client *pipeClient) {
+			client.do("SET a 1\n")
+			client.expectLines(c.command, c.want)
+		})
+	}
+}
+
 func TestFallbackKeepsDeadline(t *testing.T) {
 	s := lateRefusal{newMapService()}
 	withOptions(t, Options{Service: s, Transactor: s}, func(c *pipeClient) {

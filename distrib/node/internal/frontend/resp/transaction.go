@@ -62,7 +62,8 @@ func (c *conn) enqueue(op operation) command.Reply {
 // checkWrites returns an error if the values in the arguments already make EXEC fail at op.
 func (t *transaction) checkWrites(op operation) error {
 	ks := &t.overwritten
-	ks.keys, ks.states = t.keys, append(ks.states, make([]state, len(t.keys)-len(ks.states))...)
+	ks.keys = t.keys
+	ks.states = append(ks.states, make([]state, len(t.keys)-len(ks.states))...)
 	if op.access == command.Overwrite {
 		op.call.Apply(ks)
 	} else if op.access != command.Read {

@@ -25,11 +25,11 @@ import (
 // fails, because it would take effect out of order. To make that rare, a script keeps later
 // requests from starting from the outset, unless it is expected to use only declared keys.
 //
-// A key's name may depend on data that other clients change. From its second step 2 on, a request
-// that may write therefore keeps holding its keys, and keeps its priority.
+// A key's name may depend on data that other clients change. If a request that may write lacks keys
+// again, it therefore keeps its intents and its priority for the next run.
 
-// maxAdditions limits how often a script or a request runs again with further keys. A request
-// that drops a key counts from 0 again, so only its deadline limits it.
+// maxAdditions limits the reruns that add keys. The count restarts when a rerun drops a key, so
+// only the deadline limits a script whose key names keep changing.
 const maxAdditions = 8
 
 const (
@@ -49,6 +49,11 @@ func (op *operation) neededKeys() keyList {
 		keys = keys.with(s.keys...)
 	}
 	return keys
+}
+
+// hasDroppedKey reports whether a run on keys no longer needs one of them.
+func hasDroppedKey(keys, needed keyList) bool {
+	return slices.ContainsFunc(keys, func(key []byte) bool { return needed.index(key) < 0 })
 }
 
 // isolate performs step 3 for a request that needs the given keys.
@@ -91,10 +96,14 @@ func (t *keyUseTable) find(source []byte) keyUse {
 var callOnDeclaredKey = regexp.MustCompile(`call\s*\(\s*['"](\w+)['"]\s*,\s*KEYS\[\w+\]\s*([,)])`)
 
 // mayAddKeys guesses whether the script uses undeclared keys. It consults the source only if the
-// script has not run yet.
+// script has not run yet, and is short.
 func (u keyUse) mayAddKeys(source []byte) bool {
+	const maxSearchedBytes = 16 << 10
 	if entry := u.entry.Load(); entry&^1 == u.hash {
 		return entry != u.hash
+	}
+	if len(source) > maxSearchedBytes {
+		return true
 	}
 	calls := callOnDeclaredKey.FindAllSubmatch(source, -1)
 	hasFurtherKeys := func(call [][]byte) bool { return call[2][0] == ',' && !command.HasOneKey(call[1]) }

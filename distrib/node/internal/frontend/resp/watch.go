@@ -63,7 +63,8 @@ func (c *conn) addWatched(added [][]byte) error {
 		return errors.New("an earlier WATCH has failed, or was in another database; send UNWATCH first")
 	}
 	first := len(w.keys)
-	w.namespace, w.keys = c.namespace(), w.keys.with(added...)
+	w.namespace = c.namespace()
+	w.keys = w.keys.with(added...)
 	if err := c.server.checkKeys(w.keys); err != nil {
 		return err
 	}

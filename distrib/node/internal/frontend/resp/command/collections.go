@@ -156,7 +156,7 @@ func sample(option string) collectionFunc {
 		default:
 			chosen = make([]ref, -count)
 			for i := range chosen {
-				chosen[i] = c.list[rand.N(len(c.list))]
+				chosen[i] = c.list[c.randomIndex(len(c.list))]
 			}
 		}
 		if withPairs {
@@ -166,11 +166,18 @@ func sample(option string) collectionFunc {
 	}
 }
 
+func (c *members) randomIndex(n int) int {
+	if c.random == nil {
+		return rand.N(n)
+	}
+	return c.random.IntN(n)
+}
+
 // shuffleHead moves up to count random members to the head, and returns them.
 func (c *members) shuffleHead(count int64) []ref {
 	chosen := c.list[:min(count, int64(len(c.list)))]
 	for i := range chosen {
-		j := i + rand.N(len(c.list)-i)
+		j := i + c.randomIndex(len(c.list)-i)
 		c.list[i], c.list[j] = c.list[j], c.list[i]
 	}
 	return chosen

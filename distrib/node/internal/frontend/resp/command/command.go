@@ -16,6 +16,7 @@ package command
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,6 +32,8 @@ type Entry struct {
 	Expires int64 // in Unix milliseconds; 0 if the value never expires
 	Now     int64 // the cluster's time, in Unix milliseconds
 	Written bool  // a command has set or deleted the key
+
+	Random *rand.Rand // if not nil, the next command chooses its random members with it
 }
 
 // Keyspace holds the entries on which a call operates.

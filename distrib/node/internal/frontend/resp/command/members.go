@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -26,6 +27,7 @@ type members struct {
 	list     []ref
 	unlisted int // the number of members minus len(list); see ignoresMembers
 	changed  bool
+	random   *rand.Rand // may be nil
 
 	args    [][]byte
 	lookups int
@@ -56,7 +58,7 @@ func (f collectionFunc) on(t distrib.Type, name string) func(*Entry, [][]byte) R
 }
 
 func (f collectionFunc) apply(t distrib.Type, asWhole bool, e *Entry, args [][]byte) (reply Reply, err error) {
-	c := &members{typ: t, table: collection.NewTable(t, e.Value, len(args)), args: args}
+	c := &members{typ: t, table: collection.NewTable(t, e.Value, len(args)), args: args, random: e.Random}
 	if asWhole {
 		c.list = []ref{c.table.Whole()}
 		c.unlisted = collection.Len(e.Value) - 1

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"strings"
-	"time"
 
 	lua "github.com/yuin/gopher-lua"
 )
@@ -80,7 +79,7 @@ func newInterpreter(r *Request, source string) *lua.LState {
 		RegistrySize: 256, RegistryMaxSize: maxStackValues, RegistryGrowStep: 1024,
 	})
 	f := frame{l, &execution{
-		request: r, source: source, random: uint64(time.Now().UnixNano()), holeFree: map[*lua.LTable]int{}, visited: map[*lua.LTable]lua.LValue{},
+		request: r, source: source, random: r.Seed, holeFree: map[*lua.LTable]int{}, visited: map[*lua.LTable]lua.LValue{},
 	}}
 	globals, methods, redis := f.load(operators, baseLibrary), f.load(stringLibrary), f.readOnly(f.load(redisLibrary))
 	for name, value := range map[string]lua.LValue{

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"regexp"
 	"slices"
 	"strings"
@@ -52,6 +53,7 @@ func evaluate(ctx context.Context, r *Request) (result *Result) {
 	if r.CompileOnly {
 		return &Result{}
 	}
+	r.random = rand.New(rand.NewPCG(r.Seed, 0))
 	l := newInterpreter(r, source)
 	defer l.Close()
 	l.SetContext(ctx)
@@ -159,6 +161,9 @@ func (r *Request) call(l *lua.LState) command.Reply {
 		panic("NOPERM the script is read-only, or the client may not write")
 	}
 	r.requireEntries(c.Keys())
+	for _, key := range c.Keys() {
+		r.Entry(key).Random = r.random
+	}
 	c.Database = r.Database
 	return checkError(c.Apply(r))
 }

@@ -19,6 +19,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os/exec"
 	"time"
 
@@ -35,9 +36,11 @@ type Request struct {
 	Now         int64   // as in command.Entry
 	Database    int     // as in command.Call
 	ReadOnly    bool    // commands that write fail
+	Seed        uint64  // for all random choices, so that a rerun asks for the same keys
 
-	used     [][]byte // the distinct keys of the commands so far
-	lacksKey bool     // one of them has no entry
+	used     [][]byte   // the distinct keys of the commands so far
+	lacksKey bool       // one of them has no entry
+	random   *rand.Rand // for the commands
 }
 
 // Entries holds the states of keys.

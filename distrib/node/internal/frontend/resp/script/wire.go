@@ -91,7 +91,7 @@ func (p *pipe) sendRequest(r *Request, sliced bool) {
 		}
 	}
 	p.write(command.Bulk(r.Source), command.Bool(r.CompileOnly), command.Bool(r.ReadOnly), command.Int(r.Now), command.Int(int64(r.Database)))
-	p.send(entriesMessage(r.Entries), command.Bool(sliced))
+	p.send(command.Int(int64(r.Seed)), entriesMessage(r.Entries), command.Bool(sliced))
 }
 
 func (p *pipe) receiveRequest() (r *Request, sliced bool) {
@@ -103,6 +103,7 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 	}
 	r.Source, r.CompileOnly, r.ReadOnly = p.receive().Bytes, p.receive().Int != 0, p.receive().Int != 0
 	r.Now, r.Database = p.receive().Int, int(p.receive().Int)
+	r.Seed = uint64(p.receive().Int)
 	r.Entries = p.entriesOf(p.receive())
 	return r, p.receive().Int != 0
 }
