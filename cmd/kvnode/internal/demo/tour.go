@@ -125,14 +125,14 @@ ada/2	lamp
 	{`Transfer money. A transaction (txn) changes several keys together, or not at all. Ada sends 70
     of her 100 coins to Bob, on the condition that neither balance has changed. A second transfer
     that relies on her old balance writes nothing. The last transaction reads all three at one moment.`,
-		`txn put ada 100 put bob 0
+		`txn put ada 100 put bob 0 put eve 0
 txn if-value ada 100 if-value bob 0 put ada 30 put bob 70
 txn if-value ada 100 put ada 50 put eve 50
 txn get ada get bob get eve --at 2`,
 		`txn: condition on "ada" failed: the current value is "30"
 ada	30
 bob	70
-eve	not found
+eve	0
 `},
 }
 

@@ -59,14 +59,17 @@ func (o *linearizableOp) admit() (err error) {
 //
 // Operations that wait for a held key keep their memory. A Resolve, a Release or an operation on a
 // slot is therefore exempt from the rule for large records, or the waiters could block it. An
-// Intend on a large record is never spared.
+// Intend on a large record is spared only while most of the memory is free.
 func (o *linearizableOp) isSpared(bytes int) bool {
 	if !o.allowance.Held() && !o.op.Continuation {
 		return false
 	}
 	_, used := o.c.Admitted()
 	if o.recordBytes > smallRecordBytes && !o.op.EndsIntent() && !core.IsSlot(o.key) {
-		return o.op.Kind != register.Intend && used+int64(bytes) <= o.c.MaxBytes
+		if o.op.Kind == register.Intend {
+			return used+int64(bytes) <= o.c.MaxBytes/4
+		}
+		return used+int64(bytes) <= o.c.MaxBytes
 	}
 	return o.allowance.Held() || o.from != fromPeer || used < 2*o.c.MaxBytes
 }
