@@ -228,7 +228,8 @@ func testKeysFromData(t *testing.T, n *node.Node, s session) {
 	}
 	all.Wait()
 	s.expect("get id", fmt.Sprint(clients*rounds), "dbsize", fmt.Sprint(1+2*clients*rounds))
-	require.Regexp(t, "^TRYAGAIN", s.do("eval", "local t = redis.call('time') redis.call('set', t[1] .. t[2] .. math.random(1e9), 1)", 0))
+	// The loop takes longer than the millisecond by which the time advances.
+	require.Regexp(t, "^TRYAGAIN", s.do("eval", "for i = 1, 1e6 do end local t = redis.call('time') redis.call('set', t[1] .. t[2], 1)", 0))
 }
 
 // testSimultaneousExpiry delays a script at its second key until both keys have expired.
