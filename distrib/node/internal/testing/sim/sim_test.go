@@ -84,7 +84,7 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.CallerRetries)
 	require.NotZero(t, many.sum.Reissued)
 	require.NotZero(t, many.sum.ExpiredTickets)
-	require.NotZero(t, many.sum.Refused)
+	require.True(t, many.sum.Refused > 0 || *onlyTxns, "no key has reached the limit of siblings") // those seeds have no transactions
 	require.NotZero(t, many.sum.Skewed)
 	require.NotZero(t, many.sum.ReadReplicaHits)
 	require.NotZero(t, many.sum.ClientCacheHits)
