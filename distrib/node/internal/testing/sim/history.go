@@ -83,6 +83,8 @@ func (h *history) record(w *world, x *operation) {
 // recordReaping adds the reaping of a record to the history.
 func (h *history) recordReaping(w *world, key string, record []distrib.Sibling) {
 	k := h.of(key)
+	// The record may be the only trace of a write that has expired in the round that applied it.
+	k.onDecided(w, vclock.Context(record), distrib.OpID{})
 	x := &operation{Key: key, Call: int64(w.now), Return: int64(w.now), Eventual: true, Reaped: true}
 	x.Covered = k.coveredBy(vclock.Context(record))
 	k.reaped, h.operations = append(k.reaped, record...), append(h.operations, x)
