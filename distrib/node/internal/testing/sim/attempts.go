@@ -48,9 +48,7 @@ func (c *client) send(x *operation, kind requestKind, retried bool, done func(*a
 	if !w.healing {
 		timeout = w.upTo(50*time.Millisecond, 300*time.Millisecond, time.Second, 2500*time.Millisecond)
 	}
-	// A transaction takes more rounds. A trial may wait for one, whose grace period alone can
-	// exceed most of these timeouts.
-	if x.txn != nil || (w.trial != nil && c == w.trial.client && w.allowsTransactions(x.Key)) {
+	if x.txn != nil { // it takes more rounds
 		a.hedgeDelay, timeout = 3*a.hedgeDelay, min(3*timeout, 5*time.Second)
 	}
 	a.deadline = w.now + timeout
