@@ -72,7 +72,7 @@ func (c *Coordinator) Push(key []byte, intent *register.Intent, done func(error)
 	})
 }
 
-// leftover holds what one node stores of an attempt.
+// leftover lists an attempt's intents and commit record on one node.
 type leftover struct {
 	intent *register.Intent // any of its intents
 	keys   [][]byte         // the keys with those intents

@@ -60,7 +60,7 @@ type Coordinator struct {
 	slots slotPool
 
 	pushing pushTable
-	swept   map[distrib.OpID]*leftover // what the previous call of Sweep has found
+	swept   map[distrib.OpID]*leftover // the attempts that the previous call of Sweep has found
 
 	begun             atomic.Uint64 // see newPriority
 	conflicts, pushes atomic.Int64

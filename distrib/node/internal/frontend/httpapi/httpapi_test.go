@@ -183,6 +183,7 @@ var malformedRequests = []struct {
 	{"POST", "/v1/txn", "", `[{"key": "a", "delete": null}]`, 400, "delete is null"},
 	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "context": null}]`, 400, "context is null"},
 	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "op_id": null}]`, 400, "op_id is null"},
+	{"POST", "/v1/batch/put", "", `[{"key": "a", "ttl": null, "value": null}]`, 400, "value is null"},
 	{"POST", "/v1/txn", "", `[{"key": "a", "value": 5}]`, 400, `transaction: value must be a string, such as \"5\"`},
 	{"POST", "/v1/txn", "", `[{"key": "a", "value": "", "ttl": 30}]`, 400, `ttl must be a string, such as \"30s\"`},
 	{"POST", "/v1/txn", "", `[{"key": "a", "value_base64": "!"}]`, 400, "value_base64 must be a string in base64"},

@@ -34,7 +34,7 @@ type (
 // decodeItem decodes the next element of an array into the struct *item. body is the input of d.
 //
 // It refuses null, which package json treats like a missing field. A null condition or context
-// would otherwise make a write unconditional.
+// would otherwise make a write unconditional. A null TTL can only mean that there is none.
 func decodeItem(d *json.Decoder, body []byte, item any) error {
 	start := d.InputOffset()
 	err := d.Decode(item)
@@ -50,7 +50,7 @@ func decodeItem(d *json.Decoder, body []byte, item any) error {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		if fields[name] {
+		if bool(fields[name]) && name != "ttl" {
 			return nullError(name)
 		}
 	}

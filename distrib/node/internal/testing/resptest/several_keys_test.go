@@ -33,7 +33,7 @@ func (p *pipeline) addSeveral(rng *rand.Rand, g grammar, inMulti bool) {
 		const script = "local replies, first = {}, 1 for i, arg in ipairs(ARGV) do if arg == ';' then " +
 			"replies[#replies + 1] = redis.%s(unpack(ARGV, first, i - 1)) first = i + 1 end end return replies"
 		declared := words([]string{"@keys", "@key", ""}[rng.IntN(3)])
-		// The comment makes the node learn anew which keys the script uses.
+		// The comment makes the node learn again which keys the script uses.
 		source := fmt.Sprintf(script+" -- %d", []string{"call", "pcall"}[choice], rng.Uint64())
 		add(slices.Concat([]string{"eval", source, fmt.Sprint(len(declared))}, declared, words("@command ; @command ; @command ;"))...)
 	case choice < 4 && !inMulti:
