@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
 
-// maxForwards limits how often one node forwards an operation.
-const maxForwards = 4
+// maxDoublings limits the growth of forwardTimeout.
+const maxDoublings = 10
 
 // forwarding is one request to a peer to execute an operation.
 type forwarding struct {
@@ -26,7 +26,7 @@ type forwarding struct {
 
 // mayForwardTo reports whether the operation may be forwarded to node. The caller must hold o.mu.
 func (o *linearizableOp) mayForwardTo(node uint64) bool {
-	return !o.op.Relayed && o.forwards < maxForwards && !slices.Contains(o.failedAt, node)
+	return !o.op.Relayed && !slices.Contains(o.failedAt, node)
 }
 
 // canForward is mayForwardTo for a caller that does not hold o.mu.
@@ -82,8 +82,12 @@ func (o *linearizableOp) forward(to uint64) {
 
 // forwardTimeout returns how long to wait for a peer that answers pings. A contended write may wait
 // there for its turn. By then, a retry might no longer find the outcome in the register's history.
+//
+// The timeout doubles with each retry. Once it exceeds BackgroundTimeout, the request itself fails,
+// and only then does the operation move to another node. An earlier move would add proposers to
+// a key that is already slow, and their preemptions would keep it slow.
 func (o *linearizableOp) forwardTimeout() time.Duration {
-	timeout := o.c.TimeoutFor(o.bytes+o.extraBytes) / 4 << o.forwards
+	timeout := o.c.TimeoutFor(o.bytes+o.extraBytes) / 4 << min(o.forwards, maxDoublings)
 	if o.op.ReadModifyWrite() {
 		timeout += 2 * o.c.ReplicaTimeout
 	}

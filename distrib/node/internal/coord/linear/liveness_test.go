@@ -362,7 +362,7 @@ func TestFirstPutWaitsOnceForSilentOwner(t *testing.T) {
 }
 
 // TestSlowOwnerIsNotReplaced checks that a first owner that answers pings stays the only proposer,
-// however long its results take.
+// although its results take long enough for several retries.
 func TestSlowOwnerIsNotReplaced(t *testing.T) {
 	s := newDefaultCluster(t, 1, 3)
 	owners := s.owners("k")
@@ -370,13 +370,21 @@ func TestSlowOwnerIsNotReplaced(t *testing.T) {
 	owners[0].delayResults = true
 	swap, _ := owners[1].begin("k", casOp("0", "1"))
 	put, _ := owners[2].begin("k", putOp("0"))
-	s.run(3 * time.Second)
+	s.run(20 * time.Second)
 	for _, answer := range owners[0].held {
 		answer()
 	}
 	s.await(func() bool { return swap.done && put.done })
 	require.NoError(t, errors.Join(swap.err, put.err))
 	require.Equal(t, 2, s.kinds[register.Prepare])
+}
+
+// An operation without a deadline must end even if its first owner answers only pings.
+func TestOwnerWithoutResultsIsReplaced(t *testing.T) {
+	s := newDefaultCluster(t, 1, 3)
+	owners := s.owners("k")
+	owners[0].delayResults = true
+	require.NoError(t, owners[1].operate("k", putOp("0")).err)
 }
 
 // TestRelay checks that a node that cannot reach the first owner does not compete with it.
