@@ -8,6 +8,8 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
 // TestState runs testdata/retry. The input of each case is a list of events, and the
@@ -86,6 +88,22 @@ func TestHotKeyBackoff(t *testing.T) {
 	}
 	require.Equal(t, "[200ms 400ms 800ms 1s 1s]", fmt.Sprint(pauses))
 	require.False(t, c.Ambiguous())
+}
+
+// A hedged attempt that fails later must not hide why no attempt can succeed.
+func TestReported(t *testing.T) {
+	tooLarge := &api.Failure{Reason: api.ReasonTooLarge, Outcome: api.Failure_FAILED}
+	overloaded := &api.Failure{Reason: api.ReasonOverloaded, Outcome: api.Failure_FAILED}
+	unknown := &api.Failure{Reason: api.ReasonTimeout, Outcome: api.Failure_UNKNOWN}
+	for _, test := range []struct{ first, second, want *api.Failure }{
+		{tooLarge, overloaded, tooLarge}, {overloaded, tooLarge, tooLarge}, {tooLarge, unknown, unknown}, {unknown, tooLarge, unknown},
+	} {
+		var s State
+		for _, f := range []*api.Failure{test.first, test.second} {
+			s.Classify(&api.SessionResponse{Result: &api.SessionResponse_Failure{Failure: f}}, true)
+		}
+		require.Same(t, test.want, s.Reported())
+	}
 }
 
 func TestThrottler(t *testing.T) {

@@ -36,7 +36,7 @@ func (s *State) Classify(r *api.SessionResponse, retried bool) Verdict {
 	case s.reported == nil:
 		s.reported = f
 	case f.GetReason() == api.ReasonClockSkew: // any other node's failure says more about the operation
-	case isFailed(s.reported), !isFailed(f), v == Aborted:
+	case !isFailed(f), v == Aborted, isFailed(s.reported) && !isRejection(s.reported):
 		s.reported = f
 	}
 	return v
@@ -50,18 +50,24 @@ func (s *State) classifyFailure(f *api.Failure, retried bool) Verdict {
 		return HistoryExpired
 	case !isFailed(f) && !s.readOnly:
 		return Unknown
-	}
-	switch f.GetReason() {
-	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings,
-		api.ReasonUnimplemented, api.ReasonTicketExpired, api.ReasonUpgradeRequired:
-		if s.readOnly { // there is no need to wait for the other attempts
-			return Aborted
-		}
+	case isRejection(f) && s.readOnly: // there is no need to wait for the other attempts
+		return Aborted
+	case isRejection(f):
 		return Rejected
-	case api.ReasonOverloaded:
+	case reason == api.ReasonOverloaded:
 		return Overloaded
 	}
 	return Failed
+}
+
+// isRejection reports whether every node would fail the request for the same reason.
+func isRejection(f *api.Failure) bool {
+	switch f.GetReason() {
+	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings,
+		api.ReasonUnimplemented, api.ReasonTicketExpired, api.ReasonUpgradeRequired:
+		return true
+	}
+	return false
 }
 
 // isMismatch reports whether r is the result of a swap or a transaction whose condition was false.
@@ -80,7 +86,7 @@ func (s *State) mismatchIsFinal(retried bool) bool {
 }
 
 // Reported returns the failure that best explains why the operation has not succeeded, or nil. It
-// is the latest one, except that a failure with an unknown outcome takes precedence.
+// is the latest one, except that an unknown outcome takes precedence, and after that a rejection.
 func (s *State) Reported() *api.Failure { return s.reported }
 
 // After returns the pause that a failure with the verdict Overloaded asks for.
