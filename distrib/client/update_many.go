@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -51,8 +52,20 @@ func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*I
 		return invalidTxn("update", reads, errors.New("the option OpID applies only to Txn; retry with Txn and the Items of the error"))
 	}
 	o.keepKeys = true
+	// The random part breaks ties, because transactions with equal turns abort each other.
+	began := time.UnixMilli(c.clock.since(c.now()).Millis()).Add(rand.N(time.Millisecond))
 	for items := reads; ; {
-		r, err := c.txnDespiteContention(ctx, items, o)
+		r, err := c.Txn(ctx, items, o)
+		o.OpID, o.Since, o.Retried = distrib.OpID{}, 0, false
+		// Hedged attempts have aborted each other, or the wait for the keys has exceeded
+		// Options.Timeout. The retry must keep its place in the queue.
+		if e, ok := errors.AsType[*Error](err); ok && ctx.Err() == nil && (needsNewIdentity(e) || e.timedOutInQueue) {
+			o.turn = cmp.Or(o.turn, uint64(began.UnixNano()))
+			if e.Outcome == Unknown {
+				o.OpID, o.Since, o.Retried = e.OpID, e.Since, true
+			}
+			continue
+		}
 		if errors.Is(err, ErrInvalid) { // change has returned an invalid write
 			c.giveUpTurn(ctx, reads, o.turn)
 		}
@@ -104,20 +117,4 @@ func nextAttempt(reads []TxnItem, r *TxnResult, change func([]*Item) ([]TxnWrite
 		items[i] = TxnItem{Key: items[i].Key, If: items[i].If, Value: w.Value, Delete: w.Delete, TTL: w.TTL, Expires: w.Expires, Type: w.Type}
 	}
 	return items, nil
-}
-
-// txnDespiteContention repeats a transaction whose hedged attempts have aborted each other, or that
-// has waited for its keys until Options.Timeout.
-func (c *Client) txnDespiteContention(ctx context.Context, items []TxnItem, o TxnOptions) (*TxnResult, error) {
-	for {
-		r, err := c.Txn(ctx, items, o)
-		e, failed := errors.AsType[*Error](err)
-		if !failed || ctx.Err() != nil || (!needsNewIdentity(e) && !e.timedOutInQueue) {
-			return r, err
-		}
-		o.OpID, o.Since, o.Retried = distrib.OpID{}, 0, false
-		if e.Outcome == Unknown {
-			o.OpID, o.Since, o.Retried = e.OpID, e.Since, true
-		}
-	}
 }
