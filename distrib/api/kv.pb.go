@@ -2664,9 +2664,9 @@ type TxnRequest struct {
 	// Other operations then wait for up to 1.5 s. The client needs write permission.
 	KeepKeys bool `protobuf:"varint,6,opt,name=keep_keys,json=keepKeys,proto3" json:"keep_keys,omitempty"`
 	// The loop's place in the queues of its keys. Send the latest nonzero TxnResponse.turn, or 0. If
-	// a request with 0 times out in a queue, retry with the time at which it was sent, in Unix
-	// nanoseconds. To release the keys early, send the turn with read-only items and without
-	// keep_keys.
+	// a request with 0 times out in a queue, retry with the cluster's time at which the loop began, in
+	// Unix nanoseconds. Add a random part of a millisecond, because equal turns abort each other. To
+	// release the keys early, send the turn with read-only items and without keep_keys.
 	Turn          uint64 `protobuf:"varint,7,opt,name=turn,proto3" json:"turn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

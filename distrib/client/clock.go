@@ -47,6 +47,17 @@ func (c *clusterClock) since(now time.Duration) distrib.Timestamp {
 	return max(distrib.TimestampOf(c.origin.Add(now)), c.maxSeen+1)
 }
 
+// estimate returns the cluster's time at now, a result of Client.now. Unlike since, it ignores the
+// timestamps of values, which can be ahead.
+func (c *clusterClock) estimate(now time.Duration) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.origin.IsZero() {
+		return time.Now()
+	}
+	return c.origin.Add(now)
+}
+
 // observeNodeTime records the time that a node has reported, in Unix milliseconds, unless it is 0.
 // The arguments sent and now are the results of Client.now at the request and at the response.
 //

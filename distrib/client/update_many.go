@@ -16,7 +16,7 @@ import (
 // TxnWrite is one write of UpdateMany. It replaces all values of its key.
 type TxnWrite struct {
 	Key []byte
-	// Value is the new value, unless Delete is set. It may be empty.
+	// Value is the new value, unless Delete is set. Unlike in TxnItem, nil writes an empty value.
 	Value  []byte
 	Delete bool
 	// TTL, Expires and Type are as in PutOptions. A delete cannot have them.
@@ -52,15 +52,17 @@ func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*I
 		return invalidTxn("update", reads, errors.New("the option OpID applies only to Txn; retry with Txn and the Items of the error"))
 	}
 	o.keepKeys = true
-	// The random part breaks ties, because transactions with equal turns abort each other.
-	began := time.UnixMilli(c.clock.since(c.now()).Millis()).Add(rand.N(time.Millisecond))
+	// firstTurn keeps the update's place in the queue if it times out before a node has given it a
+	// turn. The random part breaks ties, because transactions with equal turns abort each other.
+	firstTurn := uint64(c.clock.estimate(c.now()).Add(rand.N(time.Millisecond)).UnixNano())
 	for items := reads; ; {
 		r, err := c.Txn(ctx, items, o)
 		o.OpID, o.Since, o.Retried = distrib.OpID{}, 0, false
-		// Hedged attempts have aborted each other, or the wait for the keys has exceeded
-		// Options.Timeout. The retry must keep its place in the queue.
+		// Hedged attempts can abort each other, and the wait for the keys can exceed Options.Timeout.
 		if e, ok := errors.AsType[*Error](err); ok && ctx.Err() == nil && (needsNewIdentity(e) || e.timedOutInQueue) {
-			o.turn = cmp.Or(o.turn, uint64(began.UnixNano()))
+			if e.timedOutInQueue {
+				o.turn = cmp.Or(o.turn, firstTurn)
+			}
 			if e.Outcome == Unknown {
 				o.OpID, o.Since, o.Retried = e.OpID, e.Since, true
 			}

@@ -83,9 +83,9 @@ func (o *linearizableOp) forward(to uint64) {
 // forwardTimeout returns how long to wait for a peer that answers pings. A contended write may wait
 // there for its turn. By then, a retry might no longer find the outcome in the register's history.
 //
-// The timeout doubles with each retry. Once it exceeds BackgroundTimeout, the request itself fails,
-// and only then does the operation move to another node. An earlier move would add proposers to
-// a key that is already slow, and their preemptions would keep it slow.
+// The timeout doubles with each retry. A peer that answers only pings is replaced once a request
+// reaches BackgroundTimeout before its retry is due. Replacing it sooner would add proposers to a
+// key that is already slow, and their preemptions would keep it slow.
 func (o *linearizableOp) forwardTimeout() time.Duration {
 	timeout := o.c.TimeoutFor(o.bytes+o.extraBytes) / 4 << min(o.forwards, maxDoublings)
 	if o.op.ReadModifyWrite() {

@@ -384,7 +384,9 @@ func TestOwnerWithoutResultsIsReplaced(t *testing.T) {
 	s := newDefaultCluster(t, 1, 3)
 	owners := s.owners("k")
 	owners[0].delayResults = true
-	require.NoError(t, owners[1].operate("k", putOp("0")).err)
+	for _, n := range owners[1:] { // the last owner's operation is first relayed
+		require.NoError(t, n.operate("k", putOp("0")).err)
+	}
 }
 
 // TestRelay checks that a node that cannot reach the first owner does not compete with it.

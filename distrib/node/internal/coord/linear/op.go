@@ -224,8 +224,7 @@ func (o *linearizableOp) route() {
 
 // dispatch forwards the operation to the first owner that is not in the mask avoid, does not have
 // a wrong clock and has not failed it. It executes the operation locally if that owner is this
-// node, or if forwarding is no longer allowed. During a detour to an earlier owner, this node
-// passes itself over.
+// node, or if there is none. During a detour to an earlier owner, this node passes itself over.
 func (o *linearizableOp) dispatch(group *register.Group, avoid uint64) {
 	o.mu.Lock()
 	detour := false

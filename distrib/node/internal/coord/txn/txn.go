@@ -83,7 +83,8 @@ func (c *Coordinator) Stats() Stats { return Stats{c.conflicts.Load(), c.pushes.
 // Request is a transaction that admission control has accepted.
 type Request struct {
 	protocol.Request
-	// Turn, if not 0, is Result.Turn of the caller's previous transaction on these keys.
+	// Turn, if not 0, is the priority. It is normally Result.Turn of the caller's previous
+	// transaction on these keys.
 	Turn uint64
 	// Reserve reports whether the transaction may keep that many bytes of records. If not, Run
 	// fails with a *core.WithheldError that has the size of all records. Only the goroutine of Run
