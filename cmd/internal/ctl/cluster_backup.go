@@ -79,8 +79,8 @@ func (a *app) backupCreateCommand() *cobra.Command {
 	cmd := a.locationCommand("create", "add a backup of the cluster to a location",
 		"Copies all keys while the cluster serves reads and writes. The backup contains every write that\n"+
 			"was acknowledged at QUORUM or LINEARIZABLE before the command began, but it is not a snapshot.\n"+
-			"Only the keys that changed since the previous backup are copied. After an interruption, run\n"+
-			"the same command again.",
+			"It may contain only a part of a transaction that ran meanwhile. Only the keys that changed\n"+
+			"since the previous backup are copied. After an interruption, run the same command again.",
 		func(ctx context.Context, store backup.Store, o backup.Options) (report inspect.Report, err error) {
 			err = a.withClient(ctx, func(c *client.Client) error {
 				o.Full = full

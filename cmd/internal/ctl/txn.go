@@ -29,9 +29,9 @@ Without writes, it reads all keys at one moment. The clauses may be in any order
 A transaction has at most 256 keys, each with at most one condition and one write. --ttl and
 --expires apply to every put.
 
-The exit code is 0 if all conditions hold, even if a get finds no value, which it notes on
-stderr. It is 1 if a condition fails, 2 for an invalid command, 3 if the transaction has
-failed, and 4 if its outcome is unknown.
+A get that finds no value prints "not found", so scripts should use -o json. The exit code is 0
+if all conditions hold, 1 if a condition fails, 2 for an invalid command, 3 if the transaction
+has failed, and 4 if its outcome is unknown.
 
 After exit code 4, repeat the command with the --op and --since from the error. That applies
 it at most once. With --resolve as well, the command instead prints the transaction's status,
@@ -107,7 +107,7 @@ func (a *app) parseTxn(args []string) (*transaction, error) {
 			return nil, usagef("unknown clause %q: want if-value, if-absent, if-exists, if-context, put, del or get%s", args[0], hint)
 		}
 		if len(args) <= n {
-			return nil, usagef("the last clause, %s, has %d arguments, want %d", args[0], len(args)-1, n)
+			return nil, usagef("the last clause, %s, has only %d of its %d arguments", args[0], len(args)-1, n)
 		}
 		if err := a.addClause(t, args[0], args[1:n+1]); err != nil {
 			return nil, err
