@@ -58,7 +58,7 @@ func (c *Client) UpdateMany(ctx context.Context, keys [][]byte, change func([]*I
 	for items := reads; ; {
 		r, err := c.Txn(ctx, items, o)
 		o.OpID, o.Since, o.Retried = distrib.OpID{}, 0, false
-		// Hedged attempts can abort each other, and the wait for the keys can exceed Options.Timeout.
+		// Hedged attempts can abort each other, and the queue can outlast Options.Timeout.
 		if e, ok := errors.AsType[*Error](err); ok && ctx.Err() == nil && (needsNewIdentity(e) || e.timedOutInQueue) {
 			if e.timedOutInQueue {
 				o.turn = cmp.Or(o.turn, firstTurn)

@@ -86,7 +86,7 @@ func (s *State) mismatchIsFinal(retried bool) bool {
 }
 
 // Reported returns the failure that best explains why the operation has not succeeded, or nil. It
-// is the latest one that is aborted or unknown, or else the first rejection, or else the latest one.
+// is the latest aborted or unknown one, or else the first rejection, or else the latest one.
 func (s *State) Reported() *api.Failure { return s.reported }
 
 // After returns the pause that a failure with the verdict Overloaded asks for.
