@@ -470,6 +470,10 @@ func (p *Proposer) onAcceptQuorum(now distrib.Timestamp, e *Effects) {
 	p.ready = p.group.Quorum(func(i int) bool {
 		return p.responses[i].state == respOK && p.responses[i].reply.Promised == p.promised
 	})
+	// This node's acceptor would reject all later rounds too, until a prepare exceeds its promise.
+	if own := p.group.Index(p.node); own >= 0 && p.responses[own].state == respRejected {
+		p.ready = false
+	}
 	e.Decided = p.ballot
 	p.finishRound(now, p.proposed, p.results, e)
 }
