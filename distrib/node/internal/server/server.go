@@ -30,6 +30,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
@@ -304,6 +305,10 @@ func (s *Server) connectComponents() (err error) {
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: s.actorEpochs.StartID(), Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
 		Slow: func() bool { return s.StoreMonitor.Speed().Slow },
+		Incomplete: func(t ring.Token) bool {
+			state := s.Recovery.State()
+			return !state.CanVote() || !state.HasRegisters() || s.guard().Lost().Registers.Overlaps(t.Hi, t.Hi)
+		},
 		Push: func(key []byte, intent *register.Intent, done func(error)) { s.Txn.Push(key, intent, done) },
 	})
 	s.Txn = txn.New(txn.Options{Linear: s.Linear, Time: s.Time, Incarnation: s.actorEpochs.StartID(), Topology: s.Topology})

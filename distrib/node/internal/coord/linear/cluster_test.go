@@ -64,6 +64,7 @@ type node struct {
 	refuses      error // if set, the reply to every request
 	delayResults bool  // queue the results of forwarded operations in held
 	held         []func()
+	rebuilding   bool          // refuse every Paxos request except a ping
 	diskHangs    bool          // answer no Paxos request except a ping
 	pausedUntil  time.Duration // answer Paxos requests only from this time on
 }
@@ -171,7 +172,10 @@ func (n *node) start() {
 		MarkDirty: func(key []byte) { n.s.dirty[string(key)] = true },
 		NodeName:  n.name,
 		Go:        func(f func()) { n.do(n.life, n.s.between(0, 100*time.Microsecond), f) },
-	}), Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, StoredBytes: h.Data.StoredBytes})
+	}), Options{
+		Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, StoredBytes: h.Data.StoredBytes,
+		Incomplete: func(ring.Token) bool { return n.rebuilding },
+	})
 	h.Placement = handlertest.View(n.c.View)
 	h.Node = handlertest.Proposer(n.c.StartForwarded)
 	n.handler = h
@@ -324,6 +328,10 @@ func (n *node) step(key, request []byte, answer func([]byte, error)) {
 	require.NoError(n.s.t, err)
 	n.s.kinds[r.Kind]++
 	if n.diskHangs && r.Kind != register.Ping {
+		return
+	}
+	if n.rebuilding && r.Kind != register.Ping {
+		answer(nil, replica.ErrRegisterRebuilding)
 		return
 	}
 	if n.refuses != nil {

@@ -79,6 +79,26 @@ func TestRefusedSteps(t *testing.T) {
 	require.NoError(t, r.err, "a brief rejection must be retried")
 }
 
+// TestRebuildingFirstOwner cuts each link between the owners. If the other two can reach each
+// other, one of them must be the only proposer.
+func TestRebuildingFirstOwner(t *testing.T) {
+	for _, link := range [][2]int{{0, 1}, {0, 2}, {1, 2}} {
+		s := newDefaultCluster(t, 1, 4)
+		owners := s.owners("k")
+		owners[0].rebuilding = true
+		a, b := owners[link[0]], owners[link[1]]
+		networkFaults[0](s, a, b)
+		a.peerStatus[b.id], b.peerStatus[a.id] = core.Down, core.Down
+		for _, n := range s.nodes {
+			r := n.operate("k", putOp("v"))
+			require.NoError(t, r.err, "link %v, through n%d", link, n.id)
+			if a == owners[0] {
+				require.Less(t, r.took, 50*time.Millisecond, "link %v, through n%d", link, n.id)
+			}
+		}
+	}
+}
+
 // TestLostAcceptIsUnknown checks that a write whose accept replies time out is UNKNOWN and not
 // FAILED.
 func TestLostAcceptIsUnknown(t *testing.T) {

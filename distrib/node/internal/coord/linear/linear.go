@@ -28,7 +28,7 @@
 //  2. It forwards the operation to the first owner that is neither down nor suspect, so that one
 //     proposer normally serves each key (forward.go). If that node fails or stops answering pings
 //     (ping.go), the operation goes to the next owner, which may be this node. A slow response
-//     alone does not replace a node.
+//     alone does not replace a node. An owner that is rebuilding passes the operation on.
 //  3. The key's proposer batches the waiting operations into one round (proposer.go).
 //  4. The round's prepare or query collects the eventual writes that the register lacks. A round
 //     that changes nothing normally ends here, without an accept.
@@ -63,6 +63,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
 
@@ -87,6 +88,9 @@ type Options struct {
 	StoredBytes func(key []byte) int
 	// Slow, if not nil, reports whether this node's store is much slower than those of the others.
 	Slow func() bool
+	// Incomplete, if not nil, reports whether this node's acceptor may refuse requests for a token,
+	// because the node is rebuilding or healing it.
+	Incomplete func(ring.Token) bool
 	// Push ends the intent on a key, and aborts its attempt unless that has committed. It must
 	// not block, and must call done exactly once, after it has returned. Only a cluster without
 	// transactions can do without it.

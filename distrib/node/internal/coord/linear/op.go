@@ -51,6 +51,8 @@ var (
 	errHistoryFull = admission.Overloaded(admission.KeyHistory, register.MaxHistory, register.HistoryWindow)
 	// errStopping rejects a forwarded operation after Close.
 	errStopping = errors.New("the node is shutting down")
+	// errIncomplete rejects a relayed operation while Options.Incomplete is true.
+	errIncomplete = errors.New("the node is restoring its replica of the key")
 	// errNoRegisters rejects every operation if Options.Registers is nil.
 	errNoRegisters = errors.New("linearizable operations are not configured on this node")
 )
@@ -224,14 +226,19 @@ func (o *linearizableOp) route() {
 
 // dispatch forwards the operation to the first owner that is not in the mask avoid, does not have
 // a wrong clock and has not failed it. It executes the operation locally if that owner is this
-// node, or if there is none. During a detour to an earlier owner, this node passes itself over.
+// node, or if there is none.
+//
+// This node passes itself over during a detour to an earlier owner, and while its replica is
+// incomplete. Without its own acceptor, one failed link would leave it without a quorum, and its
+// prepares would still preempt the owners that have one.
 func (o *linearizableOp) dispatch(group *register.Group, avoid uint64) {
+	incomplete := o.c.opts.Incomplete != nil && o.c.opts.Incomplete(o.token)
 	o.mu.Lock()
 	detour := false
 	for i, s := range group.Replicas {
 		switch {
 		case o.c.opts.Time.Skewed(s.Node):
-		case s.Node == o.c.Self && !detour && avoid&(1<<i) == 0:
+		case s.Node == o.c.Self && !detour && !incomplete && avoid&(1<<i) == 0:
 			o.executeLocally(group)
 			return
 		case avoid&(1<<i) != 0:
@@ -240,6 +247,10 @@ func (o *linearizableOp) dispatch(group *register.Group, avoid uint64) {
 			o.forward(s.Node)
 			return
 		}
+	}
+	if incomplete && o.op.Relayed && !o.ended { // the sender can try another owner
+		o.finish(nil, o.failure(coordinator.Failed, group.Replicas, nil, errIncomplete))
+		return
 	}
 	o.executeLocally(group)
 }
