@@ -200,10 +200,10 @@ func (kp *keyProposer) timeout(s register.Send) time.Duration {
 }
 
 // resendDelay returns how long to wait for a reply before assuming that s was lost and resending
-// it.
+// it. It does not grow with the owner's latency, because a slow disk needs the rest of the timeout
+// for the second attempt. The retry budget limits the duplicates.
 func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
-	limit := kp.timeout(s)
-	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).WriteP99(), kp.p.Size(), limit))
+	return max(kp.timeout(s)/4, peerstats.TransferTime(kp.p.Size()))
 }
 
 // hasOpenCalls reports whether any call awaits a reply. Even a call that no operation depends on

@@ -111,9 +111,11 @@ func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	kp.mu.Lock()
 	now := kp.c.opts.HLC.Tick()
 	kp.updateGroup(&w, now, group)
-	switch {
-	case o.op.EndsIntent():
+	if o.op.EndsIntent() {
 		kp.cancelIntends(o.op.Txn.Intent.Attempt)
+	}
+	switch {
+	case kp.waiting.awaits(o):
 		kp.enqueue(&w, now, append([]*linearizableOp{o}, kp.stopWaiting(&w)...)...)
 	case o.canceled() || kp.turn.admit(o):
 		kp.enqueue(&w, now, o)

@@ -16,7 +16,7 @@ import (
 // waiting holds the operations on a key that a transaction holds.
 //
 //  1. An operation with the verdict register.Held leaves the proposer and waits here.
-//  2. When a Resolve or a Release arrives, the waiting operations follow it into the same round.
+//  2. When its Resolve or Release arrives, the waiting operations follow it into the same round.
 //     Those on this key alone go first, because they delay no other. The oldest Intend then takes
 //     the key, and the others get the verdict Held again.
 //  3. If the intent's grace period ends first, this node pushes its attempt (Options.Push), which
@@ -92,10 +92,17 @@ func (q *waiting) onTimer(now time.Time) *register.Intent {
 	return q.intent
 }
 
-// isEndingIntent reports whether the proposer has a Resolve or a Release to execute.
+// awaits reports whether o is the Resolve or the Release that the operations wait for. That of
+// another attempt must not resume them. They could then be in a round when the right one arrives,
+// and a new Intend would overtake them.
+func (q *waiting) awaits(o *linearizableOp) bool {
+	return len(q.ops) > 0 && o.op.EndsIntent() && o.op.Txn.Intent.Attempt == q.intent.Attempt
+}
+
+// isEndingIntent reports whether the proposer has the operation that ends the wait.
 func (kp *keyProposer) isEndingIntent() bool {
 	for _, o := range kp.ops {
-		if o.op.EndsIntent() {
+		if kp.waiting.awaits(o) {
 			return true
 		}
 	}

@@ -95,7 +95,8 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.Restores)
 	require.NotZero(t, many.sum.Recoveries)
 	// Few seeds reap a linearizable key before the load ends, so a short run may need more.
-	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < *fromSeed+300; seed += 10 {
+	many.only = nil
+	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < end+300; seed += 10 {
 		many.run(seed, seed+10)
 		many.requireNoFailure(t)
 	}

@@ -35,7 +35,10 @@ func (s *script) hasOpenTransactions() bool {
 
 // start sends a request to a node, with the default timeout.
 func (s *script) start(via *node, q *api.SessionRequest, done func(*api.SessionResponse)) {
-	const timeout = 5 * time.Second
+	s.startWithTimeout(via, q, 5*time.Second, done)
+}
+
+func (s *script) startWithTimeout(via *node, q *api.SessionRequest, timeout time.Duration, done func(*api.SessionResponse)) {
 	p := via.process
 	p.after(0, func() {
 		cancel := p.Service.Start(&deadlineContext{context.Background(), p, p.monotonic().Add(timeout)}, q, done)
@@ -142,6 +145,40 @@ func TestContendedKeys(t *testing.T) {
 	require.Greater(t, slices.Min(counts[:16]), slices.Max(counts[:16])/2, "%v", counts)
 	require.Greater(t, counts[16], slices.Max(counts[:16])/3, "the snapshot: %v", counts)
 	require.Greater(t, counts[17], 2*slices.Max(counts[:16]), "the put waits for only one holder: %v", counts)
+}
+
+// TestPutsBesideFailingTransactions has slow disks, an owner that is cut off, and transactions that
+// often time out. Their retries and releases must not keep overtaking the puts.
+func TestPutsBesideFailingTransactions(t *testing.T) {
+	const maxGraceAndWrite = 2 * time.Second // in simulated time
+	for _, lossRate := range []int{0, 30} {
+		s := newTxnScript(t, 3)
+		s.maxSyncTime, s.maxDelay, s.lossRate, s.healing = 200*time.Millisecond, 30*time.Millisecond, lossRate, false
+		cutOff := s.owners(s.keys[0])[2]
+		others := slices.DeleteFunc(slices.Clone(s.nodes), func(n *node) bool { return n == cutOff })
+		for _, n := range others {
+			s.cut[cutOff.id][n.id] = true
+		}
+		for i := range 12 {
+			var loop func(*api.SessionResponse)
+			loop = func(*api.SessionResponse) {
+				timeout := s.upTo(150*time.Millisecond, time.Second, 3*time.Second, 5*time.Second)
+				s.startWithTimeout(others[i%len(others)], txnRequest("v", s.keys[0], s.keys[1+i%2]), timeout, loop)
+			}
+			loop(nil)
+		}
+		var latencies []time.Duration
+		for i := range 60 {
+			s.run(s.now + s.between(0, 300*time.Millisecond))
+			began := s.now
+			s.start(others[i%len(others)], putRequest(s.keys[0]), func(*api.SessionResponse) { latencies = append(latencies, s.now-began) })
+			s.until("the put ends", func() bool { return len(latencies) > i })
+		}
+		slices.Sort(latencies)
+		t.Log("median and p90:", latencies[30], latencies[54])
+		require.Less(t, latencies[30], maxGraceAndWrite, "loss rate %d: %v", lossRate, latencies)
+		require.Less(t, latencies[54], 2*maxGraceAndWrite, "loss rate %d: %v", lossRate, latencies)
+	}
 }
 
 // A held key needs the slot of its transaction, but a quorum read does not.
