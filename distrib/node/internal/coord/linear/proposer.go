@@ -112,7 +112,7 @@ func (kp *keyProposer) submit(o *linearizableOp, group *register.Group) {
 	now := kp.c.opts.HLC.Tick()
 	kp.updateGroup(&w, now, group)
 	if o.op.EndsIntent() {
-		kp.cancelIntends(o.op.Txn.Intent.Attempt)
+		kp.cancelIntends(&w, o.op.Txn.Intent.Attempt)
 	}
 	switch {
 	case kp.waiting.awaits(o):
@@ -211,6 +211,10 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 		}
 		unparked = append(unparked, kp.complete(w, end)...)
 	}
+	// kp.ops still has this round's operations, whose last one may have ended the intent.
+	if len(kp.waiting.ops) > 0 && kp.isEndingIntent() {
+		unparked = append(unparked, kp.stopWaiting(w)...)
+	}
 	missing := kp.planCalls(w, f.Sends)
 	if b := f.Preempted; b != nil {
 		kp.preemptedBy, kp.retryAt = b.By, kp.c.Clock.Now().Add(kp.backoff(b))
@@ -223,9 +227,6 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 	}
 	for _, s := range missing {
 		kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, false))
-	}
-	if len(kp.waiting.ops) > 0 && kp.isEndingIntent() {
-		unparked = append(unparked, kp.stopWaiting(w)...)
 	}
 	kp.enqueue(w, now, unparked...)
 }

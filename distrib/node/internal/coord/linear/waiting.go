@@ -16,7 +16,7 @@ import (
 // waiting holds the operations on a key that a transaction holds.
 //
 //  1. An operation with the verdict register.Held leaves the proposer and waits here.
-//  2. When its Resolve or Release arrives, the waiting operations follow it into the same round.
+//  2. When the holder's Resolve or Release arrives, the waiting operations follow it into its round.
 //     Those on this key alone go first, because they delay no other. The oldest Intend then takes
 //     the key, and the others get the verdict Held again.
 //  3. If the intent's grace period ends first, this node pushes its attempt (Options.Push), which
@@ -92,9 +92,9 @@ func (q *waiting) onTimer(now time.Time) *register.Intent {
 	return q.intent
 }
 
-// awaits reports whether o is the Resolve or the Release that the operations wait for. That of
-// another attempt must not resume them. They could then be in a round when the right one arrives,
-// and a new Intend would overtake them.
+// awaits reports whether o is the holder's Resolve or Release. The end of another attempt must not
+// resume the operations. They could then be in a round when the holder ends, and a new Intend would
+// overtake them.
 func (q *waiting) awaits(o *linearizableOp) bool {
 	return len(q.ops) > 0 && o.op.EndsIntent() && o.op.Txn.Intent.Attempt == q.intent.Attempt
 }
@@ -113,13 +113,15 @@ var errAttemptEnded = errors.New("the attempt of the transaction has ended")
 
 // cancelIntends keeps an attempt that has ended from taking the key later. Its coordinator cannot
 // cancel an Intend that it has forwarded.
-func (kp *keyProposer) cancelIntends(attempt distrib.OpID) {
-	cancel := func(o *linearizableOp) {
-		if o.op.Kind == register.Intend && o.op.Txn.Intent.Attempt == attempt {
-			o.mu.Lock()
-			defer o.mu.Unlock()
-			o.cancelCause = errAttemptEnded
+func (kp *keyProposer) cancelIntends(w *actions, attempt distrib.OpID) {
+	cancel := func(o *linearizableOp) (canceled bool) {
+		if o.op.Kind != register.Intend || o.op.Txn.Intent.Attempt != attempt {
+			return false
 		}
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.cancelCause = errAttemptEnded
+		return true
 	}
 	for _, o := range kp.ops {
 		cancel(o)
@@ -127,9 +129,15 @@ func (kp *keyProposer) cancelIntends(attempt distrib.OpID) {
 	for _, o := range kp.turn.parked {
 		cancel(o)
 	}
+	left := kp.waiting.ops[:0]
 	for _, end := range kp.waiting.ops {
-		cancel(end.linearizableOp)
+		if cancel(end.linearizableOp) {
+			w.completions = append(w.completions, end)
+		} else {
+			left = append(left, end)
+		}
 	}
+	kp.waiting.ops = left
 }
 
 // stopWaiting returns the waiting operations in the order in which the caller must enqueue them. It
