@@ -201,7 +201,7 @@ func (kp *keyProposer) timeout(s register.Send) time.Duration {
 
 // resendDelay returns how long to wait for a reply before assuming that s was lost and resending
 // it. It does not grow with the owner's latency, because a slow disk needs the rest of the timeout
-// for the second attempt. The retry budget limits the duplicates.
+// for the second attempt.
 func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
 	return max(kp.timeout(s)/4, peerstats.TransferTime(kp.p.Size()))
 }
@@ -370,13 +370,13 @@ func (kp *keyProposer) markMissed(s register.Send) {
 
 // worthRetrying reports whether to retry a call that its owner has rejected. It returns false if a
 // quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
-// and no quorum is possible without the owners that have.
+// and no quorum is possible without the owners that have, unless an earlier attempt is in flight.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	answered, _ := kp.callMasks()
 	if kp.group.Quorum(func(i int) bool { return answered&(1<<i) != 0 }) {
 		return false
 	}
-	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
+	return call.outstanding > 0 || call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
 		c := &kp.calls[i]
 		return answered&(1<<i) != 0 || (c.open && c.refusals < maxRefusals)
 	})

@@ -79,8 +79,8 @@ func TestRefusedSteps(t *testing.T) {
 	require.NoError(t, r.err, "a brief rejection must be retried")
 }
 
-// TestRebuildingFirstOwner cuts each link between the owners. If the other two can reach each
-// other, one of them must be the only proposer.
+// TestRebuildingFirstOwner cuts each link between the owners. An owner that has a quorum must be
+// the only proposer.
 func TestRebuildingFirstOwner(t *testing.T) {
 	for _, link := range [][2]int{{0, 1}, {0, 2}, {1, 2}} {
 		s := newDefaultCluster(t, 1, 4)
@@ -89,14 +89,31 @@ func TestRebuildingFirstOwner(t *testing.T) {
 		a, b := owners[link[0]], owners[link[1]]
 		networkFaults[0](s, a, b)
 		a.peerStatus[b.id], b.peerStatus[a.id] = core.Down, core.Down
+		proposers := map[uint64]bool{}
 		for _, n := range s.nodes {
-			r := n.operate("k", putOp("v"))
-			require.NoError(t, r.err, "link %v, through n%d", link, n.id)
-			if a == owners[0] {
-				require.Less(t, r.took, 50*time.Millisecond, "link %v, through n%d", link, n.id)
-			}
+			require.NoError(t, n.operate("k", putOp("v")).err, "link %v, through n%d", link, n.id)
+			state, err := owners[1].handler.Data.Register([]byte("k"))
+			require.NoError(t, err)
+			proposers[state.Promised.Node] = true
 		}
+		require.Len(t, proposers, 1, "link %v", link)
 	}
+}
+
+// A slow owner that refuses the duplicates of a request may still answer the original.
+func TestRefusedDuplicates(t *testing.T) {
+	s := newDefaultCluster(t, 1, 3)
+	owners := s.owners("k")
+	owners[2].kill()
+	owners[0].peerStatus[owners[2].id] = core.Down
+	owners[1].pausedUntil = time.Second
+	put, _ := owners[0].begin("k", putOp("0"))
+	s.run(10 * time.Millisecond)
+	owners[1].pausedUntil, owners[1].refuses = 0, core.ErrOverloaded
+	s.run(900 * time.Millisecond)
+	owners[1].refuses = nil
+	s.await(func() bool { return put.done })
+	require.NoError(t, put.err)
 }
 
 // TestLostAcceptIsUnknown checks that a write whose accept replies time out is UNKNOWN and not

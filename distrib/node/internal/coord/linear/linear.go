@@ -28,7 +28,7 @@
 //  2. It forwards the operation to the first owner that is neither down nor suspect, so that one
 //     proposer normally serves each key (forward.go). If that node fails or stops answering pings
 //     (ping.go), the operation goes to the next owner, which may be this node. A slow response
-//     alone does not replace a node. An owner that is rebuilding passes the operation on.
+//     alone does not replace a node.
 //  3. The key's proposer batches the waiting operations into one round (proposer.go).
 //  4. The round's prepare or query collects the eventual writes that the register lacks. A round
 //     that changes nothing normally ends here, without an accept.

@@ -51,8 +51,8 @@ var (
 	errHistoryFull = admission.Overloaded(admission.KeyHistory, register.MaxHistory, register.HistoryWindow)
 	// errStopping rejects a forwarded operation after Close.
 	errStopping = errors.New("the node is shutting down")
-	// errIncomplete rejects a relayed operation while Options.Incomplete is true.
-	errIncomplete = errors.New("the node is restoring its replica of the key")
+	// errIncomplete rejects a forwarded operation; see dispatch.
+	errIncomplete = errors.New("the node is restoring its replica of the key, and cannot reach another owner")
 	// errNoRegisters rejects every operation if Options.Registers is nil.
 	errNoRegisters = errors.New("linearizable operations are not configured on this node")
 )
@@ -228,29 +228,28 @@ func (o *linearizableOp) route() {
 // a wrong clock and has not failed it. It executes the operation locally if that owner is this
 // node, or if there is none.
 //
-// This node passes itself over during a detour to an earlier owner, and while its replica is
-// incomplete. Without its own acceptor, one failed link would leave it without a quorum, and its
-// prepares would still preempt the owners that have one.
+// This node skips itself during a detour to an earlier owner. It also does so if it may have no
+// quorum without an incomplete acceptor of its own. Its prepares would then only preempt the owners
+// that have a quorum. It refuses a peer's operation, so that all senders choose the same owner.
 func (o *linearizableOp) dispatch(group *register.Group, avoid uint64) {
-	incomplete := o.c.opts.Incomplete != nil && o.c.opts.Incomplete(o.token)
+	skipSelf := o.c.needsIncompleteAcceptor(group, o.token, avoid)
 	o.mu.Lock()
-	detour := false
+	if skipSelf && o.from == fromPeer && !o.ended {
+		o.finish(nil, o.failure(o.failureOutcome(), group.Replicas, nil, errIncomplete))
+		return
+	}
 	for i, s := range group.Replicas {
 		switch {
 		case o.c.opts.Time.Skewed(s.Node):
-		case s.Node == o.c.Self && !detour && !incomplete && avoid&(1<<i) == 0:
+		case s.Node == o.c.Self && !skipSelf && avoid&(1<<i) == 0:
 			o.executeLocally(group)
 			return
 		case avoid&(1<<i) != 0:
-			detour = detour || (o.from != fromPeer && o.c.detours.active(s.Node, o.c.Clock.Now()))
+			skipSelf = skipSelf || (o.from != fromPeer && o.c.detours.active(s.Node, o.c.Clock.Now()))
 		case s.Node != o.c.Self && o.mayForwardTo(s.Node):
 			o.forward(s.Node)
 			return
 		}
-	}
-	if incomplete && o.op.Relayed && !o.ended { // the sender can try another owner
-		o.finish(nil, o.failure(coordinator.Failed, group.Replicas, nil, errIncomplete))
-		return
 	}
 	o.executeLocally(group)
 }

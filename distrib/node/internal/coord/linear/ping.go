@@ -5,6 +5,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
 )
 
@@ -105,6 +106,16 @@ func (kp *keyProposer) skipMask() uint64 {
 func (c *Coordinator) avoidMask(group *register.Group) uint64 {
 	down, silent, suspect := c.healthMasks(group)
 	return widen(group, widen(group, down, silent), suspect)
+}
+
+// needsIncompleteAcceptor reports whether a quorum without the replicas in avoid needs this node,
+// although its acceptor may refuse requests for token.
+func (c *Coordinator) needsIncompleteAcceptor(group *register.Group, token ring.Token, avoid uint64) bool {
+	if avoid == 0 || c.opts.Incomplete == nil {
+		return false
+	}
+	own := group.Index(c.Self)
+	return own >= 0 && !hasQuorumWithout(group, avoid|1<<own) && c.opts.Incomplete(token)
 }
 
 // avoids reports whether node is a replica in avoidMask.
