@@ -59,7 +59,7 @@ func TestOutOfOrder(t *testing.T) {
 }
 
 func TestSessionOfMany(t *testing.T) {
-	c := newCluster(t, 3, Limits{SessionOperations: 5000})
+	c := newCluster(t, 3, Limits{SessionOperations: 5000, Timeout: time.Minute})
 	s := c.session(t)
 	release := c.hold("k")
 	list := make([]*api.SessionRequest, 1000)
