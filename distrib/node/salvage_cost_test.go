@@ -1,9 +1,11 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"sync"
 	"testing"
 
@@ -58,7 +60,9 @@ func TestQuarantineReadsOneTable(t *testing.T) {
 			tables, err := filepath.Glob(filepath.Join(dir, "*.sst"))
 			require.NoError(t, err)
 			fs.Add(vfs.Rule{Ops: vfs.OpRead, Match: func(_ vfs.Op, name string) bool {
-				readWhileSuspended.Store(filepath.Base(name), r.guard.Suspended())
+				if !bytes.Contains(debug.Stack(), []byte("surveyGarbage")) { // the engine samples its tables on a timer
+					readWhileSuspended.Store(filepath.Base(name), r.guard.Suspended())
+				}
 				return false
 			}})
 			require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.Versions.Load(r.store) }))
