@@ -16,7 +16,7 @@ import (
 // waiting holds the operations on a key that a transaction holds.
 //
 //  1. An operation with the verdict register.Held leaves the proposer and waits here.
-//  2. When the holder's Resolve or Release arrives, the waiting operations follow it into its round.
+//  2. When the holder's Resolve or Release arrives, the waiting operations join its round.
 //     Those on this key alone go first, because they delay no other. The oldest Intend then takes
 //     the key, and the others get the verdict Held again.
 //  3. If the intent's grace period ends first, this node pushes its attempt (Options.Push), which
