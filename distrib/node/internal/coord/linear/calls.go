@@ -357,7 +357,9 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 		kp.abandonCall(w, call)
 		return
 	}
-	call.due = now.Add(retryDelay)
+	if call.outstanding == 0 { // an overloaded owner may still answer the attempt in flight
+		call.due = now.Add(retryDelay)
+	}
 }
 
 // markMissed marks the key dirty if the lost request s carried a value or a decision. The owner's
@@ -370,13 +372,13 @@ func (kp *keyProposer) markMissed(s register.Send) {
 
 // worthRetrying reports whether to retry a call that its owner has rejected. It returns false if a
 // quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
-// and no quorum is possible without the owners that have, unless an earlier attempt is in flight.
+// and no quorum is possible without the owners that have.
 func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	answered, _ := kp.callMasks()
 	if kp.group.Quorum(func(i int) bool { return answered&(1<<i) != 0 }) {
 		return false
 	}
-	return call.outstanding > 0 || call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
+	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
 		c := &kp.calls[i]
 		return answered&(1<<i) != 0 || (c.open && c.refusals < maxRefusals)
 	})
