@@ -180,11 +180,8 @@ func (p *Peer) recordTail(q *quantile, began, now time.Time) {
 // SlowThreshold returns how long to wait for a reply before sending the request to another node
 // too. It is four times p99, at least 20 ms and at most limit, plus the time to transfer bytes.
 func SlowThreshold(p99 time.Duration, bytes int, limit time.Duration) time.Duration {
-	return min(max(minSlowThreshold, slowThresholdFactor*p99), limit) + TransferTime(bytes)
+	return min(max(minSlowThreshold, slowThresholdFactor*p99), limit) + time.Duration(bytes)*transferTimePerByte
 }
-
-// TransferTime returns the time to allow for sending that many bytes to a peer.
-func TransferTime(bytes int) time.Duration { return time.Duration(bytes) * transferTimePerByte }
 
 // Table holds a Peer for each node. Lookups take no lock. The zero value is ready for use.
 type Table struct {

@@ -200,10 +200,11 @@ func (kp *keyProposer) timeout(s register.Send) time.Duration {
 }
 
 // resendDelay returns how long to wait for a reply before assuming that s was lost and resending
-// it. It does not grow with the owner's latency, because a slow disk needs the rest of the timeout
-// for the second attempt.
+// it. It grows with the latency of reads, because an overloaded owner must not get duplicates. It
+// ignores that of writes, because a slow disk needs the rest of the timeout for the second attempt.
 func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
-	return max(kp.timeout(s)/4, peerstats.TransferTime(kp.p.Size()))
+	limit := kp.timeout(s)
+	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).ReadP95(), kp.p.Size(), limit))
 }
 
 // hasOpenCalls reports whether any call awaits a reply. Even a call that no operation depends on
