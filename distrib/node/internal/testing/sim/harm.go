@@ -183,7 +183,9 @@ func (p *process) checkStart() {
 	if self.Incarnation <= n.used {
 		p.w.history.violation(p.w, "%s has started incarnation %d after incarnation %d", n.name(), self.Incarnation, n.used)
 	}
-	if n.isOldCopy && (n.harms&corrupted == 0 || !p.Decision.Lost) { // corruption may have erased the copy
+	// Corruption may have erased the copy. An interrupted start may have recorded that loss already.
+	isLost := p.Decision.Lost || (p.Decision.Rebuild == recovery.RebuildFromAll && !p.Recovery.State().HasRegisters())
+	if n.isOldCopy && (n.harms&corrupted == 0 || !isLost) {
 		p.w.history.violation(p.w, "%s has started from an old copy of its store", n.name())
 	}
 	if self.Name != n.name() || self.ID != n.id {
