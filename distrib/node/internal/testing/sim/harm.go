@@ -183,7 +183,7 @@ func (p *process) checkStart() {
 	if self.Incarnation <= n.used {
 		p.w.history.violation(p.w, "%s has started incarnation %d after incarnation %d", n.name(), self.Incarnation, n.used)
 	}
-	// Corruption may have erased the copy. An interrupted start may have recorded that loss already.
+	// Corruption may have erased the copy. An interrupted start may have recorded that loss.
 	isLost := p.Decision.Lost || (p.Decision.Rebuild == recovery.RebuildFromAll && !p.Recovery.State().HasRegisters())
 	if n.isOldCopy && (n.harms&corrupted == 0 || !isLost) {
 		p.w.history.violation(p.w, "%s has started from an old copy of its store", n.name())
