@@ -200,8 +200,8 @@ func (kp *keyProposer) timeout(s register.Send) time.Duration {
 }
 
 // resendDelay returns how long to wait for a reply before assuming that s was lost and resending
-// it. It grows with the latency of reads, because an overloaded owner must not get duplicates. It
-// ignores that of writes, because a slow disk needs the rest of the timeout for the second attempt.
+// it. The delay grows with the read latency, because duplicates would add to an owner's overload.
+// It ignores the write latency, because a slow disk needs the remaining time for a second attempt.
 func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
 	limit := kp.timeout(s)
 	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).ReadP95(), kp.p.Size(), limit))

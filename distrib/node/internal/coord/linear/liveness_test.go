@@ -396,15 +396,15 @@ func TestProposerOvertakesOwnPromise(t *testing.T) {
 	owners, key := s.owners("k"), []byte("k")
 	require.NoError(t, owners[0].operate("k", putOp("0")).err)
 	s.run(time.Second)
-	stray := register.Ballot{Epoch: 1, Time: s.timestamp(), Node: owners[1].id, Incarnation: 1}
-	_, _, err := owners[0].handler.Data.Step(key, 1, 0, &register.Request{Kind: register.Prepare, Ballot: stray})
+	higher := register.Ballot{Epoch: 1, Time: s.timestamp(), Node: owners[1].id, Incarnation: 1}
+	_, _, err := owners[0].handler.Data.Step(key, 1, 0, &register.Request{Kind: register.Prepare, Ballot: higher})
 	require.NoError(t, err)
 	for range 2 {
 		require.NoError(t, owners[0].operate("k", putOp("1")).err)
 	}
 	own, err := owners[0].handler.Data.Register(key)
 	require.NoError(t, err)
-	require.Positive(t, own.Accepted.Compare(stray))
+	require.Positive(t, own.Accepted.Compare(higher))
 }
 
 // TestRelay checks that a node that cannot reach the first owner does not compete with it.

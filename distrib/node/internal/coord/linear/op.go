@@ -228,9 +228,10 @@ func (o *linearizableOp) route() {
 // a wrong clock and has not failed it. It executes the operation locally if that owner is this
 // node, or if there is none.
 //
-// This node skips itself during a detour to an earlier owner. It also does so if it may have no
-// quorum without an incomplete acceptor of its own. Its prepares would then only preempt the owners
-// that have a quorum. It refuses a peer's operation, so that all senders choose the same owner.
+// This node skips itself during a detour to an earlier owner. It also skips itself if its replica
+// is incomplete and it cannot reach a quorum of other owners. Its prepares would only preempt the
+// owners that have a quorum. In that case it refuses forwarded operations, so that all senders
+// choose the same owner.
 func (o *linearizableOp) dispatch(group *register.Group, avoid uint64) {
 	skipSelf := o.c.needsIncompleteAcceptor(group, o.token, avoid)
 	o.mu.Lock()

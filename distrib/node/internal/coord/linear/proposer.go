@@ -211,7 +211,7 @@ func (kp *keyProposer) applyEffects(w *actions, now distrib.Timestamp, f registe
 		}
 		unparked = append(unparked, kp.complete(w, end)...)
 	}
-	// kp.ops still has this round's operations, whose last one may have ended the intent.
+	// Check before removeOp, because an operation of this round may have ended the intent.
 	if len(kp.waiting.ops) > 0 && kp.isEndingIntent() {
 		unparked = append(unparked, kp.stopWaiting(w)...)
 	}
