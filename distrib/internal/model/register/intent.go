@@ -60,6 +60,38 @@ func (o *Operation) waitsFor(held *Intent) bool {
 	return o.Kind == Intend && o.Txn.Intent.Attempt != held.Attempt
 }
 
+// queuedEnd returns the index of the first queued operation that ends the intent, or -1. held may
+// be nil.
+func (p *Proposer) queuedEnd(held *Intent) int {
+	if held == nil {
+		return -1
+	}
+	return slices.IndexFunc(p.queue, func(w pendingOp) bool { return w.EndsIntent() && w.Txn.Intent.Attempt == held.Attempt })
+}
+
+// orderAfterHolder moves the queued operations that would get the verdict Held to just after the
+// holder's end. The next Intend would otherwise overtake them. The steps of transactions keep their
+// order, and the holder's next attempt keeps its place if it directly follows the end.
+func (p *Proposer) orderAfterHolder() {
+	held := p.latest.Intent
+	n := p.queuedEnd(held) + 1
+	if n == 0 {
+		return
+	}
+	if n < len(p.queue) && p.queue[n].Kind == Intend && p.queue[n].Txn.Intent.Priority == held.Priority {
+		n++
+	}
+	var first, blocked []pendingOp
+	for _, w := range p.queue[:n] {
+		if w.Txn == nil && w.waitsFor(held) {
+			blocked = append(blocked, w)
+		} else {
+			first = append(first, w)
+		}
+	}
+	p.queue = slices.Concat(first, blocked, p.queue[n:])
+}
+
 // intend applies an Intend to a key that no other attempt holds.
 func (v *Value) intend(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	if v.Intent != nil && !mutants.Enabled(mutants.ReplaceOwnIntent) { // a duplicate

@@ -320,17 +320,19 @@ func (p *Proposer) finishRound(now distrib.Timestamp, latest Value, results []Re
 	// A round that only reads releases no further failure. That client would get the same value as
 	// the one released before it, and one of the two would lose again.
 	release := len(p.failed) == 0 || !p.onlyReading()
+	var unblocked []pendingOp
 	for i, w := range p.round {
-		if w.answered {
-			continue
-		}
-		r := results[i]
-		if r.Verdict == Mismatch && w.likelyToRetry() {
+		switch r := results[i]; {
+		case w.answered:
+		case r.Verdict == Mismatch && w.likelyToRetry():
 			p.holdFailure(w.Operation, r)
-			continue
+		case r.Verdict == Held && w.Txn == nil && p.queuedEnd(r.Intent) >= 0:
+			unblocked = append(unblocked, pendingOp{Operation: w.Operation})
+		default:
+			e.Results = append(e.Results, r)
 		}
-		e.Results = append(e.Results, r)
 	}
+	p.queue = slices.Insert(p.queue, 0, unblocked...)
 	p.round, p.results, p.proposed, p.responses = nil, nil, Value{}, nil
 	p.phase, p.attempts = idle, 0
 	if release {

@@ -14,6 +14,7 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	if p.phase != idle || len(p.queue) == 0 {
 		return
 	}
+	p.orderAfterHolder()
 	n := min(len(p.queue), maxOpsPerRound)
 	if i := slices.IndexFunc(p.queue[:n], func(w pendingOp) bool { return w.EndsIntent() && w.Retried }); i >= 0 {
 		n = i + 1

@@ -18,7 +18,8 @@ import (
 //  1. An operation with the verdict register.Held leaves the proposer and waits here.
 //  2. When the holder's Resolve or Release arrives, the waiting operations join its round.
 //     Those on this key alone go first, because they delay no other. The oldest Intend then takes
-//     the key, and the others get the verdict Held again.
+//     the key, and the others get the verdict Held again. The proposer gives the same precedence to
+//     the operations that have no verdict yet.
 //  3. If the intent's grace period ends first, this node pushes its attempt (Options.Push), which
 //     sends that Resolve or Release. The operations keep their places meanwhile.
 //  4. An older transaction does not wait for the grace period of a younger one. That prevents

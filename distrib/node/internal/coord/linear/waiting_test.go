@@ -29,6 +29,26 @@ func TestReleaseResumesItsOwnRound(t *testing.T) {
 	require.NoError(t, put.err)
 }
 
+// A put that has no verdict yet when the holder ends must not wait for the next holder too.
+func TestPutInFlightPrecedesWaitingIntend(t *testing.T) {
+	for _, isQueued := range []bool{false, true} {
+		s := newDefaultCluster(t, 1, 3)
+		n := s.owners("k")[0]
+		require.NoError(t, n.operate("k", txnOp(register.Intend, 1)).err)
+		intend, _ := n.begin("k", txnOp(register.Intend, 2))
+		s.run(time.Second)
+		if isQueued {
+			n.begin("k", register.Operation{IgnoreIntent: true})
+		}
+		put, _ := n.begin("k", putOp("v"))
+		n.begin("k", txnOp(register.Release, 1))
+		s.run(time.Second)
+		require.True(t, intend.done)
+		require.True(t, put.done, "queued: %v", isQueued)
+		require.NoError(t, put.err)
+	}
+}
+
 func TestReleaseEndsWaitingIntend(t *testing.T) {
 	s := newDefaultCluster(t, 1, 3)
 	n := s.owners("k")[0]

@@ -176,9 +176,7 @@ func TestPutsBesideFailingTransactions(t *testing.T) {
 		}
 		slices.Sort(latencies)
 		require.Less(t, latencies[30], maxGraceAndWrite, "loss rate %d: %v", lossRate, latencies)
-		if lossRate == 0 {
-			require.Less(t, latencies[54], 2*maxGraceAndWrite, "%v", latencies)
-		}
+		require.Less(t, latencies[54], 2*maxGraceAndWrite, "loss rate %d: %v", lossRate, latencies)
 	}
 }
 
