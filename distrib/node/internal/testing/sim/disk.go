@@ -197,13 +197,18 @@ func (p *process) usedBounds() bounds {
 
 // noteRequest records the timestamp of a ballot that the process has chosen. It may exceed the
 // ceiling if it follows a timestamp far ahead, or if the store has refused to raise the ceiling.
-// A ballot that the wall clock has reached follows no such timestamp.
+// A ballot that the wall clock has reached by its first request follows no such timestamp.
 func (p *process) noteRequest(request []byte) {
 	q := must(register.DecodeRequest(request))
 	if q.Kind != register.Prepare || p.w.syncVisits == nil || p.n.corruption != nil {
 		return
 	}
-	if (p.w.mayStepBack() && q.Ballot.Time.Millis() > p.Time.Wall().UnixMilli()) || p.impaired {
+	wasAhead := slices.Contains(p.ballotsAhead, q.Ballot)
+	isAhead := p.w.mayStepBack() && q.Ballot.Time.Millis() > p.Time.Wall().UnixMilli()
+	if isAhead && !wasAhead && q.Ballot.Time > distrib.Timestamp(numberOn(p.n.store, "ceiling")) {
+		p.ballotsAhead = append(p.ballotsAhead, q.Ballot)
+	}
+	if isAhead || wasAhead || p.impaired {
 		q.Ballot.Time = min(q.Ballot.Time, distrib.Timestamp(numberOn(p.n.store, "ceiling")))
 	}
 	p.used.ceiling = max(p.used.ceiling, q.Ballot.Time)
