@@ -7,6 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
@@ -158,7 +159,7 @@ func (t *trial) applies() bool {
 		return false
 	}
 	// A held key also needs the slot of its transaction.
-	if intent := w.history.of(string(t.key)).highest.Value.Intent; intent != nil {
+	if intent := t.latestRegister().Value.Intent; intent != nil {
 		slot, helpers := core.SlotKey(intent.Attempt), slices.Clone(left)
 		for _, n := range w.owners(slot) {
 			if n.running != nil && !slices.Contains(helpers, n.running) {
@@ -170,6 +171,17 @@ func (t *trial) applies() bool {
 		}
 	}
 	return w.formMajority(left, t.key)
+}
+
+// latestRegister returns the participants' state with the highest accepted ballot. A node may have
+// accepted a later value, and lost it in a crash before its reply.
+func (t *trial) latestRegister() (latest register.State) {
+	for _, p := range t.participants {
+		if s := registerOn(p.n.store, t.key); s.Accepted.Compare(latest.Accepted) > 0 {
+			latest = s
+		}
+	}
+	return latest
 }
 
 // soundAndConnected returns the processes that are sound for a key and can reach the earlier ones.
