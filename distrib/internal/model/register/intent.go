@@ -60,9 +60,9 @@ func (o *Operation) waitsFor(held *Intent) bool {
 	return o.Kind == Intend && o.Txn.Intent.Attempt != held.Attempt
 }
 
-// queuedEnd returns the index of the first queued operation that ends the intent, or -1. held may
-// be nil.
-func (p *Proposer) queuedEnd(held *Intent) int {
+// indexOfIntentEnd returns the index of the first queued Resolve or Release of the intent, or -1.
+// held may be nil.
+func (p *Proposer) indexOfIntentEnd(held *Intent) int {
 	if held == nil {
 		return -1
 	}
@@ -70,12 +70,15 @@ func (p *Proposer) queuedEnd(held *Intent) int {
 }
 
 // orderAfterHolder moves the queued operations that would get the verdict Held to just after the
-// holder's end. The next Intend would otherwise overtake them. The steps of transactions keep their
-// order, and the holder's next attempt keeps its place if it directly follows the end.
+// holder's Resolve or Release. The next Intend would otherwise overtake them. The steps of
+// transactions keep their order, and the holder's next attempt keeps its place if it comes next.
+//
+// Nothing moves while a proposal is in doubt. Its operations must all be in the next round, because
+// only that round is certain to prepare and to call checkEarlierProposals.
 func (p *Proposer) orderAfterHolder() {
 	held := p.latest.Intent
-	n := p.queuedEnd(held) + 1
-	if n == 0 {
+	n := p.indexOfIntentEnd(held) + 1
+	if n == 0 || slices.ContainsFunc(p.queue, func(w pendingOp) bool { return !w.proposedAt.Zero() }) {
 		return
 	}
 	if n < len(p.queue) && p.queue[n].Kind == Intend && p.queue[n].Txn.Intent.Priority == held.Priority {

@@ -107,7 +107,7 @@ func (m monitor) answer(op int, r Result) monitor {
 	switch {
 	case r.Outcome == Unknown:
 		return m
-	case r.Outcome == Failed, r.Verdict == Uncommitted: // no effect, and the returned value may be wrong
+	case r.Outcome == Failed, r.Verdict == Uncommitted, r.Verdict == Held: // no effect, and the returned value may be wrong
 		for _, c := range m.configs {
 			if c.state(op) == pending {
 				out = append(out, c.with(op, answered))

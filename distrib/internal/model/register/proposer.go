@@ -326,7 +326,7 @@ func (p *Proposer) finishRound(now distrib.Timestamp, latest Value, results []Re
 		case w.answered:
 		case r.Verdict == Mismatch && w.likelyToRetry():
 			p.holdFailure(w.Operation, r)
-		case r.Verdict == Held && w.Txn == nil && p.queuedEnd(r.Intent) >= 0:
+		case r.Verdict == Held && w.Txn == nil && p.indexOfIntentEnd(r.Intent) >= 0:
 			unblocked = append(unblocked, pendingOp{Operation: w.Operation})
 		default:
 			e.Results = append(e.Results, r)

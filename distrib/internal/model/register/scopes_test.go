@@ -49,6 +49,37 @@ func peek(i int) Operation {
 
 func get(i int) Operation { return op(i, Get) }
 
+// txnStep returns a step of the only attempt of a transaction.
+func txnStep(i int, kind Kind, retried bool) Operation {
+	o := op(i, kind)
+	o.Txn = &TxnStep{Intent: Intent{Attempt: distrib.OpID{1}}}
+	o.Retried = retried
+	return o
+}
+
+// preemptAfterRelease makes the first proposer store an intent, and the second release it. The
+// first then proposes two operations together. The second restarts, and preempts that proposal on
+// two nodes.
+func preemptAfterRelease(w *world) {
+	for i := range w.props {
+		w.submit(i)
+		w.runUntil(i, idle, 0, 1, 2)
+	}
+	first, second := w.invoke(0), w.invoke(0)
+	w.step(0, func(p *Proposer) Effects { return p.Submit(0, first, second) })
+	w.runUntil(0, accepting, 0, 1, 2)
+	w.props[1] = w.proposer(1, 2)
+	w.submit(1)
+	w.runUntil(1, idle, 1, 2)
+	for node := range w.net { // the other messages only multiply the states
+		for _, m := range w.net[node] {
+			if m.request.Kind != Accept || m.request.Ballot != w.props[0].ballot {
+				w.replace(m)
+			}
+		}
+	}
+}
+
 func scripts(a, b []Operation) [2][]Operation { return [2][]Operation{a, b} }
 
 func ops(o ...Operation) []Operation { return o }
@@ -201,6 +232,10 @@ func TestRandomWalks(t *testing.T) {
 		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", ownerChange: true, retries: 2, syncReplies: true},
 		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", wiped: true, retries: 2, syncReplies: true},
 		{scripts: scripts(ops(get(0), swap(1, "f", "a"), get(2)), ops(get(3), get(4))), writes: "fg", omitData: true, retries: 2, losses: 1},
+		{scripts: scripts(
+			ops(txnStep(0, Intend, false), put(1, "a"), swap(2, "a", "b"), txnStep(3, Release, true)),
+			ops(txnStep(4, Release, false), swap(5, "c", "d"), get(6))),
+			setUp: preemptAfterRelease, concurrent: true, retries: 1, expires: 1, syncReplies: true},
 	} {
 		steps := 20_000
 		if *long {

@@ -37,6 +37,7 @@ type scope struct {
 	repairs        int            // times that a replica merges the record of another
 	omitData       bool           // acceptors send the bytes of eventual writes only if asked again
 	readOnly       bool           // the proposers must send nothing but queries
+	setUp          func(*world)   // if not nil, it leads to the initial state
 	reap           *reapScope     // if not nil, a reaping round runs
 	mutant         modelMutant
 }
@@ -208,7 +209,24 @@ func newWorld(s *scope) *world {
 			w.deliver(w.net[i][0], true)
 		}
 	}
+	if s.setUp != nil {
+		s.setUp(w)
+	}
 	return w
+}
+
+// runUntil delivers the requests of proposer i to some nodes, until it is in the given phase. It
+// needs syncReplies.
+func (w *world) runUntil(i int, end phase, nodes ...int) {
+	for w.props[i].phase != end {
+		if w.props[i].phase == preempted {
+			w.step(i, func(p *Proposer) Effects { return p.Retry(0) })
+		}
+		net := w.net // without the requests of the next phase
+		for _, node := range nodes {
+			w.deliver(net[node][len(net[node])-1], true)
+		}
+	}
 }
 
 func (w *world) proposer(i int, incarnation uint64) *Proposer {
@@ -302,7 +320,7 @@ func (w *world) hashProposer(i int) {
 	for _, l := range p.failed {
 		d = append(AppendResult(d, &l.result), l.ID[0])
 	}
-	if len(p.failed) > 0 {
+	if len(p.failed) > 0 || p.latest.Intent != nil {
 		d = appendValue(d, &p.latest)
 	}
 	for i := range p.results {

@@ -197,7 +197,7 @@ func (p *process) usedBounds() bounds {
 
 // noteRequest records the timestamp of a ballot that the process has chosen. It may exceed the
 // ceiling if it follows a timestamp far ahead, or if the store has refused to raise the ceiling.
-// A ballot that the wall clock has reached by its first request follows no such timestamp.
+// A ballot follows such a timestamp only if it was ahead of the wall clock when it was first sent.
 func (p *process) noteRequest(request []byte) {
 	q := must(register.DecodeRequest(request))
 	if q.Kind != register.Prepare || p.w.syncVisits == nil || p.n.corruption != nil {
