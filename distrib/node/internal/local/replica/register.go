@@ -129,15 +129,19 @@ func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error
 	return lagging, r.writer.update(c, d.Key, k, next)
 }
 
-// loadForDecision is like load, but reads no value if d replaces both the register and the record.
+// loadForDecision is like load, but reads the head only if d makes the replica rewrite one of its
+// values.
 func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
-	if len(d.Value.Record) == 0 {
-		return r.store.load(d.Key)
-	}
 	k, found, err := r.Versions.loadIndexed(d.Key)
-	accepts := d.Ballot.Compare(k.register.Promised) >= 0 && d.Ballot != k.register.Accepted
-	if err != nil || (found && accepts && overwritesAll(d.Value.Record, k.head.Record)) {
+	if err != nil {
 		return k, err
+	}
+	next, learned, _ := d.Learn(&k.register, k.head.Record)
+	accepts := next.Accepted != k.register.Accepted
+	changesNothing := learned == nil && !accepts
+	hasRegisterValues := accepts || k.head.Register == nil
+	if found && (changesNothing || (hasRegisterValues && overwritesAll(learned, k.head.Record))) {
+		return k, nil
 	}
 	return r.store.load(d.Key)
 }

@@ -95,21 +95,21 @@ func TestRequestCosts(t *testing.T) {
 		{"forwarded get", linearizable, steps{put, useSecondOwner}, steps{get}, cost{2, 2, 4, 0, 0, 0}},
 
 		{"first put", linearizable, nil, steps{put}, cost{2, 4, 16, 2, 7, 4}},
-		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 15, 8, 7, 4}},
-		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 10, 6, 5, 2}},
-		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 10, 8, 7, 4}},
-		{"put with promote always", linearizable, steps{promoteAlways, put}, steps{put}, cost{1, 3, 8, 6, 5, 2}},
-		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 10, 6, 5, 2}},
+		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 15, 6, 7, 4}},
+		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 10, 4, 5, 2}},
+		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 10, 6, 7, 4}},
+		{"put with promote always", linearizable, steps{promoteAlways, put}, steps{put}, cost{1, 3, 8, 4, 5, 2}},
+		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 10, 4, 5, 2}},
 		{"failed swap", linearizable, steps{remove}, steps{swap}, cost{1, 1, 3, 0, 0, 0}},
-		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
-		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 5, 3, 2}},
+		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 2, 5, 2}},
+		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 3, 3, 2}},
 
 		// The lookups and writes leave out those of the slot. The two keys' queries return at
 		// different times, so their accepts count as two rounds.
 		{"transaction that reads two keys", linearizable, steps{writeTwo}, steps{readTwo}, cost{2, 4, 12, 0, 0, 0}},
-		{"transaction that writes two keys", linearizable, steps{writeTwo}, steps{writeTwo}, cost{5, 11, 30, 22, 13, 12}},
-		{"transaction with promote always", linearizable, steps{promoteAlways, writeTwo}, steps{writeTwo}, cost{3, 9, 26, 22, 13, 12}},
-		{"transaction with a false condition", linearizable, steps{writeTwo}, steps{failTwo}, cost{5, 11, 24, 16, 10, 12}},
+		{"transaction that writes two keys", linearizable, steps{writeTwo}, steps{writeTwo}, cost{5, 11, 30, 16, 13, 12}},
+		{"transaction with promote always", linearizable, steps{promoteAlways, writeTwo}, steps{writeTwo}, cost{3, 9, 26, 16, 13, 12}},
+		{"transaction with a false condition", linearizable, steps{writeTwo}, steps{failTwo}, cost{5, 11, 24, 10, 10, 12}},
 	} {
 		for run := range 3 { // the keys have different owners
 			s := five
