@@ -72,6 +72,7 @@ type Options struct {
 	// MaySkip lists the nodes whose lack of space does not fail the exchange. After such a node
 	// has refused a record, it only supplies its own records. See Report.Skipped.
 	MaySkip   []uint64
+	Limits    *Limits         // if nil, the exchange has its own
 	Local     Local           // optional
 	Scheduler sched.Scheduler // optional
 }
@@ -137,6 +138,9 @@ func newExchange(t core.Transport, nodes []uint64, o Options) *exchange {
 	if o.Throttle == nil {
 		o.Throttle = func(context.Context, int) error { return nil }
 	}
+	if o.Limits == nil {
+		o.Limits = NewLimits()
+	}
 	o.Scheduler = sched.OrSystem(o.Scheduler)
 	return &exchange{t: t, nodes: nodes, opts: o}
 }
@@ -177,7 +181,7 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 	}
 	if c := x.planCopy(all, held, last); mayCopy && len(c.to) > 0 {
 		x.report.Compared += len(all[0])
-		if err := x.copyRange(ctx, c); err != nil {
+		if err := x.withSlot(ctx, x.opts.Limits.large, func() error { return x.copyRange(ctx, c) }); err != nil {
 			return err
 		}
 		return x.descend(ctx, first, last, false)
@@ -278,18 +282,23 @@ func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 		if !x.differs(dots) {
 			continue
 		}
-		g.Go(func() (err error) {
+		repair := func() (err error) {
 			if sizes[i], err = x.repairKey(groupCtx, []byte(key), dots, largeRecordBytes); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
 			return nil
-		})
+		}
+		g.Go(func() error { return x.withSlot(groupCtx, x.opts.Limits.small, repair) })
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
 	for i, key := range keys {
-		if err := x.repairLargeKey(ctx, []byte(key), held[key], sizes[i]); err != nil {
+		if sizes[i] == 0 {
+			continue
+		}
+		repair := func() error { return x.repairLargeKey(ctx, []byte(key), held[key], sizes[i]) }
+		if err := x.withSlot(ctx, x.opts.Limits.large, repair); err != nil {
 			return fmt.Errorf("key %q: %w", key, err)
 		}
 	}
@@ -308,7 +317,7 @@ func (x *exchange) differs(dots [][]vclock.Dot) bool {
 	return false
 }
 
-// repairLargeKey repairs a key whose record has the given size. It does nothing if that is 0.
+// repairLargeKey repairs a key whose record has the given size.
 func (x *exchange) repairLargeKey(ctx context.Context, key []byte, dots [][]vclock.Dot, bytes int) error {
 	return x.retryOverloaded(ctx, func() error {
 		for bytes > 0 { // the record may grow meanwhile

@@ -22,6 +22,10 @@ import (
 // The time between two repairs of a dirty slot grows with the number of nodes, up to a limit.
 const nodesPerRetryTick, maxRepairRetryTicks = 8, 15
 
+// A range is narrow if it has at most narrowTokens tokens, which make eight slots. Its repair
+// mostly waits for round trips, so a node runs narrowConcurrency such repairs at once.
+const narrowTokens, narrowConcurrency = ring.ChunkTokens / 128, 16
+
 var wholeRing = ring.Span{Last: math.MaxUint64}
 
 // repairLoop repairs dirty ranges on every tick. During a rebuild it retries faster at first,
@@ -164,8 +168,35 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 			incomplete.Store(true)
 		}
 	}
+	isNarrow := func(r ring.Span) bool { return mode == recovery.RebuildNone && r.Last-r.First < narrowTokens }
+	narrow, wide := partition(chunks, isNarrow)
+	s.forEachRange(ctx, narrow, narrowConcurrency, repair)
+	s.forEachRange(ctx, wide, concurrency, repair)
+	finished := ctx.Err() == nil
+	var failure error
+	if last := s.passFailure.Swap(nil); last != nil {
+		failure = *last
+	}
+	s.opts.Stalls.Observe("the repair of a range", failure)
+	return finished && !incomplete.Load(), finished && !anyLeft.Load()
+}
+
+func partition(ranges []ring.Span, matches func(ring.Span) bool) (matching, others []ring.Span) {
+	for _, r := range ranges {
+		if matches(r) {
+			matching = append(matching, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	return matching, others
+}
+
+// forEachRange calls repair for ascending ranges until ctx is done. It works on up to concurrency
+// chunks at once.
+func (s *Repairer) forEachRange(ctx context.Context, ranges []ring.Span, concurrency int, repair func(ring.Span)) {
 	g, _ := sched.NewGroup(ctx, s.sched, concurrency)
-	for _, group := range ring.GroupByChunk(chunks, func(r ring.Span) uint64 { return r.First }) {
+	for _, group := range ring.GroupByChunk(ranges, func(r ring.Span) uint64 { return r.First }) {
 		g.Go(func() error {
 			s.prefetch(ctx, group)
 			for i := 0; i < len(group) && ctx.Err() == nil; i++ {
@@ -174,13 +205,7 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 			return ctx.Err()
 		})
 	}
-	finished := g.Wait() == nil && ctx.Err() == nil
-	var failure error
-	if last := s.passFailure.Swap(nil); last != nil {
-		failure = *last
-	}
-	s.opts.Stalls.Observe("the repair of a range", failure)
-	return finished && !incomplete.Load(), finished && !anyLeft.Load()
+	_ = g.Wait() // fails only if ctx is done
 }
 
 func (s *Repairer) noteFailure(err error) {
@@ -363,8 +388,9 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 // exchange repairs a token range across nodes, within the rate limit that all repairs share. A
 // rebuild needs disk space only on this node.
 func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
-	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched}
+	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Limits: s.repairLimits, Scheduler: s.sched}
 	if mode != recovery.RebuildNone {
+		o.Limits = nil // a rebuild copies several ranges at once
 		o.Local = s.local()
 		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
 	}

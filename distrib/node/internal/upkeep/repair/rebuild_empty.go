@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -46,23 +47,33 @@ func (s *Repairer) prefetch(ctx context.Context, spans []ring.Span) {
 	antientropy.Prefetch(ctx, s.opts.Transport, ranges, antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched, Local: s.local()})
 }
 
-// rebuildSurvey finds the owners that are rebuilding empty stores. It asks each at most once, and
-// is not safe for concurrent use.
+// rebuildSurvey finds the owners that are rebuilding empty stores. It remembers their answers, and
+// is safe for concurrent use.
 type rebuildSurvey struct {
 	*Repairer
+	mu    sync.Mutex // guards known
 	known recovery.Survey
 }
 
 func (y *rebuildSurvey) includesAny(ctx context.Context, owners []uint64) bool {
-	unknown := slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool {
+	var answers recovery.Survey
+	if unknown := y.unknown(owners); len(unknown) > 0 {
+		answers = y.opts.Recoverer.Survey(ctx, unknown)
+	}
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	maps.Copy(y.known, answers)
+	records, _ := y.known.Holdings(owners)
+	return slices.ContainsFunc(records, isRebuildingEmpty)
+}
+
+func (y *rebuildSurvey) unknown(owners []uint64) []uint64 {
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool {
 		_, ok := y.known[id]
 		return ok
 	})
-	if len(unknown) > 0 {
-		maps.Copy(y.known, y.opts.Recoverer.Survey(ctx, unknown))
-	}
-	records, _ := y.known.Holdings(owners)
-	return slices.ContainsFunc(records, isRebuildingEmpty)
 }
 
 // precedesVerify reports whether v belongs to a change that has not reached core.StageVerify. A
