@@ -32,6 +32,7 @@ type copyPlan struct {
 	to    []uint64 // the nodes that have fewer than half as many
 	first uint64   // the token at which the copy starts
 	last  uint64
+	bytes int64 // the size of the range on the node with the most keys
 }
 
 // planCopy decides which nodes need a copy. hashes and keys are the results of rangeHashes for a
@@ -40,6 +41,9 @@ type copyPlan struct {
 func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int, last uint64) copyPlan {
 	source := slices.Index(keys, slices.Max(keys))
 	c := copyPlan{first: math.MaxUint64, last: last}
+	for _, sub := range hashes[source] {
+		c.bytes += sub.Bytes
+	}
 	for i, node := range x.nodes {
 		if keys[i] >= keys[source]-keys[source]/sourceSlack {
 			c.from = append(c.from, node)

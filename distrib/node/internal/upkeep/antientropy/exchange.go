@@ -72,7 +72,7 @@ type Options struct {
 	// MaySkip lists the nodes whose lack of space does not fail the exchange. After such a node
 	// has refused a record, it only supplies its own records. See Report.Skipped.
 	MaySkip   []uint64
-	Limits    *Limits         // if nil, the exchange has its own
+	Limits    *Limits         // optional
 	Local     Local           // optional
 	Scheduler sched.Scheduler // optional
 }
@@ -138,9 +138,6 @@ func newExchange(t core.Transport, nodes []uint64, o Options) *exchange {
 	if o.Throttle == nil {
 		o.Throttle = func(context.Context, int) error { return nil }
 	}
-	if o.Limits == nil {
-		o.Limits = NewLimits()
-	}
 	o.Scheduler = sched.OrSystem(o.Scheduler)
 	return &exchange{t: t, nodes: nodes, opts: o}
 }
@@ -181,7 +178,7 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 	}
 	if c := x.planCopy(all, held, last); mayCopy && len(c.to) > 0 {
 		x.report.Compared += len(all[0])
-		if err := x.withSlot(ctx, x.opts.Limits.large, func() error { return x.copyRange(ctx, c) }); err != nil {
+		if err := x.opts.Limits.Run(ctx, c.bytes, func() error { return x.copyRange(ctx, c) }); err != nil {
 			return err
 		}
 		return x.descend(ctx, first, last, false)
@@ -288,7 +285,7 @@ func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 			}
 			return nil
 		}
-		g.Go(func() error { return x.withSlot(groupCtx, x.opts.Limits.small, repair) })
+		g.Go(func() error { return x.opts.Limits.Run(groupCtx, largeRecordBytes, repair) })
 	}
 	if err := g.Wait(); err != nil {
 		return err
@@ -298,7 +295,7 @@ func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 			continue
 		}
 		repair := func() error { return x.repairLargeKey(ctx, []byte(key), held[key], sizes[i]) }
-		if err := x.withSlot(ctx, x.opts.Limits.large, repair); err != nil {
+		if err := x.opts.Limits.Run(ctx, int64(sizes[i]), repair); err != nil {
 			return fmt.Errorf("key %q: %w", key, err)
 		}
 	}

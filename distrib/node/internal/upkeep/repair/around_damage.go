@@ -24,9 +24,9 @@ func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bound
 		return damage.Tokens{bounds}
 	}
 	for _, span := range (damage.Tokens{bounds}).Without(left) {
-		_, err := s.exchange(ctx, nodes, span.First, span.Last, recovery.RebuildNone)
+		_, err := s.exchange(ctx, nodes, span.First, span.Last, recovery.RebuildNone, nil)
 		if err == nil {
-			err = s.spreadDecisions(ctx, nodes, span.First, span.Last)
+			err = s.spreadDecisions(ctx, nodes, span.First, span.Last, nil)
 		}
 		if err != nil {
 			return left.With(ring.Span{First: span.First, Last: bounds.Last})
@@ -50,7 +50,7 @@ func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, firs
 // tokens instead. The caller keeps them dirty.
 func (s *Repairer) rebuildTokens(ctx context.Context, nodes []uint64, tokens damage.Tokens, mode recovery.Rebuild) error {
 	for _, span := range tokens {
-		_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
+		_, err := s.exchange(ctx, nodes, span.First, span.Last, mode, nil)
 		switch failed, ok := errors.AsType[*antientropy.NodeError](err); {
 		case !ok || !errors.Is(err, core.ErrDamaged) || mode != recovery.RebuildFromLive:
 		case failed.Node != s.opts.Self.ID && len(nodes) > 2:

@@ -103,7 +103,7 @@ func scanOverwrittenRegisters(t *testing.T) (found, values int) {
 		found++
 		return nil, nil
 	}
-	values = c.valuesLoaded(func() { require.NoError(t, n.spreadDecisions(t.Context(), []uint64{1}, 0, math.MaxUint64)) })
+	values = c.valuesLoaded(func() { require.NoError(t, n.spreadDecisions(t.Context(), []uint64{1}, 0, math.MaxUint64, nil)) })
 	return found, values
 }
 

@@ -24,7 +24,7 @@ const maxFailedKeys = 3
 //
 // An error wraps linear.ErrTooLarge only if every failed key is too large for its register. A retry
 // then fails too, until a client overwrites those keys.
-func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, last uint64) error {
+func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, last uint64, limits *antientropy.Limits) error {
 	if mutants.Enabled(mutants.RepairOnlyRecords) {
 		return nil
 	}
@@ -54,8 +54,14 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 		return nil
 	}
 	q := core.KeysRequest{First: first, Last: last, Content: core.ListUnlearned}
+	visit := func(page []core.PageEntry) error {
+		if len(page) == 0 {
+			return nil
+		}
+		return limits.Run(ctx, core.MaxStoreValueBytes, func() error { return spread(page) }) // the sizes are not known
+	}
 	for _, node := range nodes {
-		if err := antientropy.ListRegisters(ctx, s.opts.Transport, node, q, s.opts.Copies.Throttle, spread); err != nil {
+		if err := antientropy.ListRegisters(ctx, s.opts.Transport, node, q, s.opts.Copies.Throttle, visit); err != nil {
 			return err
 		}
 	}

@@ -43,7 +43,7 @@ func TestSpreadDecisionsPastFailures(t *testing.T) {
 			}
 			return nil, nil
 		}
-		require.ErrorIs(t, n.spreadDecisions(t.Context(), []uint64{1, 2, 3}, 0, math.MaxUint64), core.ErrUnreachable)
+		require.ErrorIs(t, n.spreadDecisions(t.Context(), []uint64{1, 2, 3}, 0, math.MaxUint64, nil), core.ErrUnreachable)
 		require.Equal(t, c.wantReads, reads)
 	}
 }

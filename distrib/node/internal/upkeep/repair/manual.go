@@ -168,10 +168,10 @@ func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientro
 			continue // a neighbor that shares only the high 64 bits of a bound
 		}
 		first, last := max(task.tokens.First, segment.First.Hi), min(task.tokens.Last, segment.Last.Hi)
-		report, err := s.exchange(ctx, segment.Nodes, first, last, recovery.RebuildNone)
+		report, err := s.exchange(ctx, segment.Nodes, first, last, recovery.RebuildNone, nil)
 		total.Add(report)
 		if err == nil {
-			err = s.spreadDecisions(ctx, segment.Nodes, first, last)
+			err = s.spreadDecisions(ctx, segment.Nodes, first, last, nil)
 		}
 		if errors.Is(err, core.ErrDamaged) {
 			s.repairAroundDamage(ctx, segment.Nodes, ring.Span{First: first, Last: last})

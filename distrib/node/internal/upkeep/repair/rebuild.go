@@ -22,9 +22,9 @@ import (
 // The time between two repairs of a dirty slot grows with the number of nodes, up to a limit.
 const nodesPerRetryTick, maxRepairRetryTicks = 8, 15
 
-// A range is narrow if it has at most narrowTokens tokens, which make eight slots. Its repair
-// mostly waits for round trips, so a node runs narrowConcurrency such repairs at once.
-const narrowTokens, narrowConcurrency = ring.ChunkTokens / 128, 16
+// A range is narrow if it spans at most eight dirty slots. Its repair mostly waits for round trips,
+// so a node runs several at once. While it serves clients, it runs only as many as a rebuild does.
+const narrowTokens, idleNarrowConcurrency = ring.ChunkTokens / 128, 16
 
 var wholeRing = ring.Span{Last: math.MaxUint64}
 
@@ -152,9 +152,10 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 	}
 	rebuilds := &rebuildSurvey{Repairer: s, known: recovery.Survey{}}
 	var incomplete, anyLeft atomic.Bool
+	var limits *antientropy.Limits
 	repair := func(r ring.Span) {
 		s.opts.Dirty.BeginRepair(r)
-		left, own, bytes := s.repairRange(ctx, r, mode, rebuilds)
+		left, own, bytes := s.repairRange(ctx, r, mode, rebuilds, limits)
 		s.logError("failed to record the result of a repair", s.endRepair(r, left))
 		if len(left) > 0 {
 			anyLeft.Store(true)
@@ -168,10 +169,13 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 			incomplete.Store(true)
 		}
 	}
-	isNarrow := func(r ring.Span) bool { return mode == recovery.RebuildNone && r.Last-r.First < narrowTokens }
-	narrow, wide := partition(chunks, isNarrow)
-	s.forEachRange(ctx, narrow, narrowConcurrency, repair)
-	s.forEachRange(ctx, wide, concurrency, repair)
+	if mode == recovery.RebuildNone {
+		limits = antientropy.NewLimits(s.sched)
+		var narrow []ring.Span
+		narrow, chunks = splitByWidth(chunks)
+		s.forEachRange(ctx, narrow, s.narrowConcurrency(), repair)
+	}
+	s.forEachRange(ctx, chunks, concurrency, repair)
 	finished := ctx.Err() == nil
 	var failure error
 	if last := s.passFailure.Swap(nil); last != nil {
@@ -181,15 +185,22 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 	return finished && !incomplete.Load(), finished && !anyLeft.Load()
 }
 
-func partition(ranges []ring.Span, matches func(ring.Span) bool) (matching, others []ring.Span) {
+func splitByWidth(ranges []ring.Span) (narrow, wide []ring.Span) {
 	for _, r := range ranges {
-		if matches(r) {
-			matching = append(matching, r)
+		if r.Last-r.First < narrowTokens {
+			narrow = append(narrow, r)
 		} else {
-			others = append(others, r)
+			wide = append(wide, r)
 		}
 	}
-	return matching, others
+	return narrow, wide
+}
+
+func (s *Repairer) narrowConcurrency() int {
+	if isBusy := s.opts.Copies.Busy; isBusy != nil && isBusy() {
+		return transfer.Concurrency
+	}
+	return idleNarrowConcurrency
 }
 
 // forEachRange calls repair for ascending ranges until ctx is done. It works on up to concurrency
@@ -319,7 +330,9 @@ func (s *Repairer) placement() *ring.View {
 // left has the slots in which not every owner took part. own reports that the segments from which
 // this node serves reads were repaired well enough for the rebuild mode. bytes is the size of the
 // repaired data.
-func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.Rebuild, rebuilds *rebuildSurvey) (left slotList, own bool, bytes int64) {
+func (s *Repairer) repairRange(
+	ctx context.Context, r ring.Span, mode recovery.Rebuild, rebuilds *rebuildSurvey, limits *antientropy.Limits,
+) (left slotList, own bool, bytes int64) {
 	v, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
 	own = true
@@ -349,7 +362,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 			left.add(first, last)
 			continue
 		}
-		report, err := s.exchange(ctx, nodes, first, last, mode)
+		report, err := s.exchange(ctx, nodes, first, last, mode, limits)
 		bytes += report.RangeBytes
 		if len(report.Skipped) > 0 {
 			left.add(first, last)
@@ -375,7 +388,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		if s.defersDecisions(mode) {
 			continue
 		}
-		if err := s.spreadDecisions(ctx, nodes, first, last); errors.Is(err, linear.ErrTooLarge) {
+		if err := s.spreadDecisions(ctx, nodes, first, last, limits); errors.Is(err, linear.ErrTooLarge) {
 			s.opts.Dirty.Postpone(ring.Span{First: first, Last: last})
 		} else if err != nil {
 			s.noteFailure(err)
@@ -387,10 +400,11 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 
 // exchange repairs a token range across nodes, within the rate limit that all repairs share. A
 // rebuild needs disk space only on this node.
-func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
-	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Limits: s.repairLimits, Scheduler: s.sched}
+func (s *Repairer) exchange(
+	ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild, limits *antientropy.Limits,
+) (antientropy.Report, error) {
+	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Limits: limits, Scheduler: s.sched}
 	if mode != recovery.RebuildNone {
-		o.Limits = nil // a rebuild copies several ranges at once
 		o.Local = s.local()
 		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
 	}

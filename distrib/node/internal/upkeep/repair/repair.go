@@ -119,8 +119,6 @@ type Repairer struct {
 	lastCompletePass atomic.Pointer[pass] // nil until a pass has repaired all dirty slots
 	delegations      atomic.Int64         // the ranges that other nodes have delegated to this one
 
-	repairLimits *antientropy.Limits // shared by the exchanges outside a rebuild
-
 	passFailure atomic.Pointer[error] // the latest error in the current call of repairDirty
 
 	// caughtUp has the tokens that a rebuild after a crash has finished. They stay dirty while an
@@ -136,7 +134,7 @@ type Repairer struct {
 
 // New returns a Repairer. It does no background work until the caller runs its Loops.
 func New(opts Options) *Repairer {
-	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Cluster.Topology().Epoch, repairLimits: antientropy.NewLimits()}
+	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Cluster.Topology().Epoch}
 	s.healer.idle = make(chan struct{}, 1)
 	sched.Notify(s.healer.idle)
 	s.healer.corruptions.Store(opts.Corruptions)
