@@ -73,8 +73,8 @@ func (p *Proposer) indexOfIntentEnd(held *Intent) int {
 // holder's Resolve or Release. The next Intend would otherwise overtake them. The steps of
 // transactions keep their order, and the holder's next attempt keeps its place if it comes next.
 //
-// Nothing moves while a proposal is in doubt. Its operations must all be in the next round, because
-// only that round is certain to prepare and to call checkEarlierProposals.
+// The queue keeps its order while a proposal is in doubt. Its operations must all be in the next
+// round, because only that round is certain to prepare and to call checkEarlierProposals.
 func (p *Proposer) orderAfterHolder() {
 	held := p.latest.Intent
 	n := p.indexOfIntentEnd(held) + 1

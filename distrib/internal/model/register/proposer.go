@@ -327,6 +327,7 @@ func (p *Proposer) finishRound(now distrib.Timestamp, latest Value, results []Re
 		case r.Verdict == Mismatch && w.likelyToRetry():
 			p.holdFailure(w.Operation, r)
 		case r.Verdict == Held && w.Txn == nil && p.indexOfIntentEnd(r.Intent) >= 0:
+			// See orderAfterHolder. This round has ruled out any earlier proposal of the operation.
 			unblocked = append(unblocked, pendingOp{Operation: w.Operation})
 		default:
 			e.Results = append(e.Results, r)

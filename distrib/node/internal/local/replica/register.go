@@ -129,8 +129,8 @@ func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error
 	return lagging, r.writer.update(c, d.Key, k, next)
 }
 
-// loadForDecision is like load, but reads the head only if d makes the replica rewrite one of its
-// values.
+// loadForDecision is like load, but uses the index of versions unless d makes the replica rewrite a
+// value of the head.
 func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
 	k, found, err := r.Versions.loadIndexed(d.Key)
 	if err != nil {
@@ -139,8 +139,8 @@ func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
 	next, learned, _ := d.Learn(&k.register, k.head.Record)
 	accepts := next.Accepted != k.register.Accepted
 	changesNothing := learned == nil && !accepts
-	hasRegisterValues := accepts || k.head.Register == nil
-	if found && (changesNothing || (hasRegisterValues && overwritesAll(learned, k.head.Record))) {
+	keepsInlineRegister := !accepts && k.head.Register != nil
+	if found && (changesNothing || (!keepsInlineRegister && overwritesAll(learned, k.head.Record))) {
 		return k, nil
 	}
 	return r.store.load(d.Key)
