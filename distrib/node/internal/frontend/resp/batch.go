@@ -7,10 +7,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
-// batch is one request of a connection, or successive requests on one key. It runs on its own
-// goroutine, after the connection's earlier batches on any of its keys. Until then, further
+// batch is one request of a connection, or successive requests on one key. It runs on one of the
+// server's workers, after the connection's earlier batches on any of its keys. Until then, further
 // requests can join it, and share its read and its write.
 type batch struct {
+	conn     *conn
+	keys     []location
+	earlier  []*batch   // nil once they have finished
 	requests []*request // nil once the batch has started
 	done     chan struct{}
 }
@@ -33,10 +36,11 @@ type batchTable struct {
 	latest map[location]*batch // has only unfinished batches
 }
 
-// add returns a new batch for r and the batches that precede it, or nil if r has joined a batch.
-func (t *batchTable) add(r *request, keys []location) (b *batch, earlier []*batch) {
+// add returns a new batch for r, or nil if r has joined a batch.
+func (t *batchTable) add(r *request, keys []location) *batch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	var earlier []*batch
 	for _, key := range keys {
 		if previous := t.latest[key]; previous != nil {
 			earlier = append(earlier, previous)
@@ -44,16 +48,16 @@ func (t *batchTable) add(r *request, keys []location) (b *batch, earlier []*batc
 	}
 	if len(earlier) > 0 && earlier[0].accepts(r.op) {
 		earlier[0].requests = append(earlier[0].requests, r)
-		return nil, nil
+		return nil
 	}
 	if t.latest == nil {
 		t.latest = map[location]*batch{}
 	}
-	b = &batch{requests: []*request{r}, done: make(chan struct{})}
+	b := &batch{keys: keys, earlier: earlier, requests: []*request{r}, done: make(chan struct{})}
 	for _, key := range keys {
 		t.latest[key] = b
 	}
-	return b, earlier
+	return b
 }
 
 // take starts b, and returns its requests.
@@ -65,10 +69,10 @@ func (t *batchTable) take(b *batch) (requests []*request) {
 }
 
 // finish lets the later batches on the keys of b start.
-func (t *batchTable) finish(b *batch, keys []location) {
+func (t *batchTable) finish(b *batch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, key := range keys {
+	for _, key := range b.keys {
 		if t.latest[key] == b {
 			delete(t.latest, key)
 		}
@@ -85,27 +89,31 @@ func (c *conn) start(r *request) {
 	for i, key := range r.op.keys {
 		keys[i] = c.locate(key)
 	}
-	b, earlier := c.batches.add(r, keys)
-	if b == nil {
-		return
+	if b := c.batches.add(r, keys); b != nil {
+		b.conn = c
+		c.server.batchWorkers.Submit([]*batch{b}, nil)
 	}
-	c.server.running.Go(func() {
-		defer c.batches.finish(b, keys)
-		if call, err := admission.Begin(c.net.RemoteAddr(), 1); err == nil { // keeps the connection from counting as idle
-			defer call.End()
+}
+
+// run executes the requests of b, once the earlier batches have finished.
+func (b *batch) run() {
+	c := b.conn
+	defer c.batches.finish(b)
+	if call, err := admission.Begin(c.net.RemoteAddr(), 1); err == nil { // keeps the connection from counting as idle
+		defer call.End()
+	}
+	for _, previous := range b.earlier {
+		<-previous.done
+	}
+	b.earlier = nil // a chain of batches would never be freed
+	for requests := c.batches.take(b); len(requests) > 0; {
+		executed, err := c.execute(c.pipeline.awaitStart(requests))
+		if err != nil {
+			failAll(executed, err)
 		}
-		for _, previous := range earlier {
-			<-previous.done
-		}
-		for requests := c.batches.take(b); len(requests) > 0; {
-			executed, err := c.execute(c.pipeline.awaitStart(requests))
-			if err != nil {
-				failAll(executed, err)
-			}
-			c.pipeline.finish(executed...)
-			requests = requests[len(executed):]
-		}
-	})
+		c.pipeline.finish(executed...)
+		requests = requests[len(executed):]
+	}
 }
 
 func failAll(requests []*request, err error) {

@@ -27,6 +27,7 @@ import (
 	"errors"
 	"hash/maphash"
 	"log/slog"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -36,6 +37,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/base/workers"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -92,6 +94,8 @@ type Server struct {
 	workers *script.Pool
 	started time.Time
 
+	batchWorkers *workers.Pool[*batch]
+
 	pipelinedMemory   *admission.Budget  // see memory.go
 	pipelining        atomic.Int64       // the number of connections with several requests
 	creating          singleflight.Group // namespaces, by name
@@ -126,6 +130,7 @@ func New(opts Options) *Server {
 	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker, opts.ScriptMemory), started: time.Now()}
 	s.store = store{retries: retry.NewThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
+	s.batchWorkers = workers.New(math.MaxInt, (*batch).run) // each pipeline limits its own batches
 	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
 	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
 	s.keyUses.seed = maphash.MakeSeed()
@@ -169,5 +174,6 @@ func (s *Server) Close() {
 	s.close()
 	s.mu.Unlock()
 	s.running.Wait()
+	s.batchWorkers.Close()
 	s.stopWorkers.Do(s.workers.Close)
 }
