@@ -182,6 +182,11 @@ type Plan struct {
 	backfill *backfill // see Backfill; the plan may then have no input tables
 }
 
+// IsRoutine reports whether the plan only restores the shape of the tree after writes.
+func (p *Plan) IsRoutine() bool {
+	return p.Reason == reasonL0 || p.Reason == reasonSize || p.Reason == reasonRuns
+}
+
 // Input is the set of tables that a plan takes from one level.
 type Input struct {
 	Level  int

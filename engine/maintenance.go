@@ -142,14 +142,14 @@ func (m *loadMonitor) flushDutyCycle() float64 {
 		return 1 // the database is closing
 	}
 	p := db.stall.writeController(groups)
-	return pacing.DutyCycle(writes, p.FlushRate, p.MemtableBacklog)
+	return pacing.DutyCycle(pacing.MinDutyCycle, writes, p.FlushRate, p.MemtableBacklog)
 }
 
 // compactionDutyCycle returns the duty cycle of a compaction. It is 0.5 while a flush is the
 // bottleneck for writes. Otherwise it is 1, unless Options.PaceCompactions is set. Compactions are
 // unpaced by default because, in a program that mostly runs the engine, reads gain more from fewer
-// sorted runs than they lose to the compaction.
-func (m *loadMonitor) compactionDutyCycle() float64 {
+// sorted runs than they lose to the compaction. A paced compaction gets at least minDutyCycle.
+func (m *loadMonitor) compactionDutyCycle(minDutyCycle float64) float64 {
 	db := m.db
 	groups := db.loadMemtableGroups()
 	if groups == nil {
@@ -162,10 +162,18 @@ func (m *loadMonitor) compactionDutyCycle() float64 {
 	if p.FlushRemaining > 0 && p.MemtableBacklog >= max(0.5, p.RunBacklog, p.DebtBacklog) {
 		return 0.5
 	}
-	if writes, backlog, busy := m.limiter.LastLoad(); busy && db.opts.PaceCompactions {
-		return pacing.DutyCycle(writes, p.DrainRate, backlog)
+	writes, backlog, busy := m.limiter.LastLoad()
+	if !db.opts.PaceCompactions || !busy || p.DebtBacklog > 0 || m.mayHaveWaiters() {
+		return 1
 	}
-	return 1
+	return pacing.DutyCycle(minDutyCycle, writes, p.DrainRate, backlog)
+}
+
+// mayHaveWaiters reports whether a caller may be waiting for the running compactions. That can be a
+// manual compaction, WaitIdle, or a write that needs the disk space which they have claimed.
+func (m *loadMonitor) mayHaveWaiters() bool {
+	s, disk := m.db.scheduler.State(), m.db.disk
+	return s.Pauses > 0 || s.FlushWaiters > 0 || disk.NearlyFull.Load() || disk.CompactionBlocked.Load()
 }
 
 // verifyShare returns the fraction of Options.VerifyRate that Verify may use now.
@@ -182,5 +190,11 @@ func (m *loadMonitor) verifyShare() float64 {
 
 // newCompactionLimiter returns the limiter of the compaction that task tracks.
 func (m *loadMonitor) newCompactionLimiter(plan *compaction.Plan, task *pacing.Task) compaction.Limiter {
-	return m.limiter.ForCompaction(plan, pacing.NewPacer(task, m.compactionDutyCycle), m.sample)
+	// The backlog measures only the urgency of routine compactions. Others get a higher minimum.
+	minDutyCycle := pacing.MinDutyCycle
+	if plan.IsRoutine() {
+		minDutyCycle = pacing.MinRoutineDutyCycle
+	}
+	pacer := pacing.NewPacer(task, func() float64 { return m.compactionDutyCycle(minDutyCycle) })
+	return m.limiter.ForCompaction(plan, pacer, m.sample)
 }

@@ -233,11 +233,13 @@ type Options struct {
 	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
 	// MiB/s, and a negative number removes the limit. Check is never limited.
 	VerifyRate int64
-	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
-	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
-	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but
-	// reads have to search more sorted runs for longer. It also limits Verify to a quarter of
-	// VerifyRate while the database is busy, and prefetching into the cache to 2 % of the time.
+	// PaceCompactions makes compactions run only as fast as the writes and the backlog require,
+	// while the database is serving reads or writes. A compaction that only keeps up with the
+	// writes then runs for as little as 4 % of the time. Other compactions run for at least a
+	// quarter, as flushes do even without the option. The option lowers tail latency if the engine
+	// shares its CPUs with other work, but reads have to search more sorted runs for longer. It
+	// also limits Verify to a quarter of VerifyRate while the database is busy, and prefetching
+	// into the cache to 2 % of the time.
 	PaceCompactions bool
 	// MaxStall is the longest that a write waits for flushes and compactions to catch up, for
 	// example while the disk hangs. The write then fails with ErrStalled. The default is

@@ -25,13 +25,55 @@ func TestPaceCompactions(t *testing.T) {
 			require.NoError(t, db.Put([]byte("key"), nil, nil))
 			time.Sleep(pacing.SampleInterval)
 			db.load.sample()
-			require.Equal(t, share, db.load.compactionDutyCycle())
+			require.Equal(t, share, db.load.compactionDutyCycle(pacing.MinDutyCycle))
 			require.Equal(t, share, db.load.verifyShare())
+			db.disk.NearlyFull.Store(true)
+			require.Equal(t, 1.0, db.load.compactionDutyCycle(pacing.MinDutyCycle), "a write may be waiting for space")
+			db.disk.NearlyFull.Store(false)
 			time.Sleep(pacing.SampleInterval)
 			db.load.sample()
-			require.Equal(t, 1.0, db.load.compactionDutyCycle(), "an idle database must not pace compactions")
+			require.Equal(t, 1.0, db.load.compactionDutyCycle(pacing.MinDutyCycle), "an idle database must not pace compactions")
 			require.Equal(t, 1.0, db.load.verifyShare())
 		})
+	}
+}
+
+// TestPacedLoadSettles overwrites random keys at a fixed rate, on a disk that takes a millisecond
+// for each write to a table.
+func TestPacedLoadSettles(t *testing.T) {
+	const keys, valueBytes = 1000, 2000
+	const light, heavy = 50 * time.Millisecond, 400 * time.Microsecond // between puts
+	run := func(paced bool, policy Compaction, interval time.Duration) (m Metrics, peakBytes int64) {
+		synctest.Test(t, func(t *testing.T) {
+			fs := vfs.NewFault(vfs.NewMem())
+			opts := &Options{FS: fs, PaceCompactions: paced, Compaction: policy, Compression: NoCompression, Sync: SyncNone, MemtableSize: 128 << 10}
+			opts.tuning = tuning{maxPerFlush: 1, shrinkBits: 4, noSurveys: true}
+			db, err := Open("db", opts)
+			require.NoError(t, err)
+			defer func() { require.NoError(t, db.Close()) }()
+			defer fs.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "*.sst", Forever: true, Delay: time.Millisecond}).Remove()
+			random := rand.New(rand.NewPCG(1, 2))
+			for i := range 4 * keys {
+				require.NoError(t, db.Put(fmt.Append(nil, random.IntN(keys)), make([]byte, valueBytes), nil))
+				time.Sleep(interval)
+				if i%100 == 0 {
+					m = db.Metrics()
+					peakBytes = max(peakBytes, m.Families[0].TableBytes)
+				}
+			}
+		})
+		return m, peakBytes
+	}
+	for _, policy := range []Compaction{Leveled, Tiered} {
+		for _, interval := range []time.Duration{light, heavy} {
+			unpaced, unpacedBytes := run(false, policy, interval)
+			paced, pacedBytes := run(true, policy, interval)
+			require.Zero(t, paced.Stalls.Count, "%v, %v", policy, interval)
+			require.Less(t, pacedBytes, unpacedBytes*5/4, "%v, %v", policy, interval)
+			if policy == Leveled && interval == light { // in simulated time
+				require.Greater(t, paced.Compaction.Duration, 8*unpaced.Compaction.Duration)
+			}
+		}
 	}
 }
 

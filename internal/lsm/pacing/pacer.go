@@ -16,18 +16,23 @@ import (
 )
 
 const (
-	// MinDutyCycle is the lowest fraction of the time that paced work runs.
+	// MinDutyCycle is the lowest fraction of the time that most paced work runs.
 	MinDutyCycle = 0.25
+	// MinRoutineDutyCycle replaces MinDutyCycle for compactions that only keep up with the writes.
+	MinRoutineDutyCycle = 0.04
 	// TimerGranularity is the shortest useful sleep.
 	TimerGranularity = time.Millisecond
-	maxPause         = 10 * time.Millisecond
+	// maxPause limits a pause, because a slow disk or a busy CPU can stretch the work before it.
+	// The limit grows as the duty cycle falls below MinDutyCycle.
+	maxPause = 10 * time.Millisecond
 )
 
 // DutyCycle returns the fraction of the time that background work should run. writes is the rate of
 // incoming writes and rate is the throughput of the work while it runs, both in bytes per second.
-// The result is twice the fraction needed to keep up, and rises as backlog goes from 0 to 1.
-func DutyCycle(writes, rate, backlog float64) float64 {
-	return min(1, max(MinDutyCycle, 2*writes/rate)/max(MinDutyCycle, 1-backlog))
+// Without a backlog, the result is twice the fraction needed to keep up, but at least floor. It
+// rises to 1 as backlog goes from 0 to 1.
+func DutyCycle(floor, writes, rate, backlog float64) float64 {
+	return min(1, max(floor, 2*writes/rate)/max(floor, 1-backlog))
 }
 
 // Pacer holds one flush or compaction to a duty cycle by pausing it. It is the compaction.Limiter
@@ -47,14 +52,14 @@ func NewPacer(t *Task, share func() float64) *Pacer {
 }
 
 // Wait sleeps long enough that the work since the last pause makes up the fraction share() of the
-// elapsed time, but at most maxPause. It defers pauses shorter than TimerGranularity until they add
-// up. It returns early with an error if ctx is done.
+// elapsed time. See maxPause for the longest pause. Wait defers pauses shorter than
+// TimerGranularity until they add up. It returns early with an error if ctx is done.
 //
 // If all CPUs are busy, a pause can end late. Wait then delays the next one to keep the duty cycle.
 func (p *Pacer) Wait(ctx context.Context, _ int) error {
 	s := p.share()
 	p.mu.Lock()
-	d := min(maxPause, time.Duration(float64(time.Since(p.last))*(1-s)/s))
+	d := time.Duration(min(float64(maxPause)*max(1, MinDutyCycle/s), float64(time.Since(p.last))*(1-s)/s))
 	p.mu.Unlock()
 	if d < TimerGranularity {
 		return nil

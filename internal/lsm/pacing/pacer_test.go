@@ -24,8 +24,12 @@ func TestDutyCycle(t *testing.T) {
 		{"no writes, memtables half full", 0, 100 * mib, 0.5, 2 * MinDutyCycle},
 		{"memtables full", 0, 100 * mib, 1, 1},
 	} {
-		t.Run(c.name, func(t *testing.T) { require.InDelta(t, c.share, DutyCycle(c.writes, c.rate, c.backlog), 1e-9) })
+		t.Run(c.name, func(t *testing.T) {
+			require.InDelta(t, c.share, DutyCycle(MinDutyCycle, c.writes, c.rate, c.backlog), 1e-9)
+		})
 	}
+	require.InDelta(t, MinRoutineDutyCycle, DutyCycle(MinRoutineDutyCycle, mib, 100*mib, 0), 1e-9)
+	require.InDelta(t, 1, DutyCycle(MinRoutineDutyCycle, 0, 100*mib, 1), 1e-9)
 }
 
 // TestPacer checks that work done in 1 ms steps gets its duty cycle, and that the throughput
@@ -33,7 +37,7 @@ func TestDutyCycle(t *testing.T) {
 func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := NewThroughput()
-		for _, share := range []float64{0.1, 0.5, 0.9, 1} {
+		for _, share := range []float64{MinRoutineDutyCycle, 0.1, 0.5, 0.9, 1} {
 			c := NewPacer(p.BeginFlush(1000<<20, 1000), func() float64 { return share })
 			started := time.Now()
 			for range 1000 { // 1 MiB per step
@@ -50,6 +54,22 @@ func TestPacer(t *testing.T) {
 		c := NewPacer(p.BeginFlush(1, 1), func() float64 { return 0.1 })
 		time.Sleep(time.Second)
 		require.ErrorIs(t, c.Wait(ctx, 0), context.Canceled)
+	})
+}
+
+// Subcompactions share a task, and pause at about the same time.
+func TestOverlappingPausesCountOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewThroughput()
+		task := p.BeginFlush(1000<<20, 1000)
+		for range 1000 { // 1 MiB per step
+			time.Sleep(10 * time.Millisecond)
+			p.Advance(task, 1)
+			p.excludePause(task, 40*time.Millisecond)
+			p.excludePause(task, 40*time.Millisecond)
+			time.Sleep(40 * time.Millisecond)
+		}
+		require.InEpsilon(t, 100<<20, p.flush.rate(time.Now()), 0.1)
 	})
 }
 

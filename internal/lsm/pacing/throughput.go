@@ -92,6 +92,7 @@ type Task struct {
 	rate          *ewmaRate
 	bytes         float64
 	entries, read uint64 // input entries in total, and read so far
+	pausedUntil   time.Time
 }
 
 // NewThroughput returns the initial estimates.
@@ -164,10 +165,16 @@ func (t *Task) advance(entries uint64) {
 }
 
 // excludePause records that t is about to pause for d, so that the pause does not lower the
-// estimate.
+// estimate. The overlapping pauses of subcompactions count once.
 func (p *Throughput) excludePause(t *Task, d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	end := time.Now().Add(d)
+	d = min(d, end.Sub(t.pausedUntil))
+	if d <= 0 {
+		return
+	}
+	t.pausedUntil = end
 	s := t.rate
 	s.lastUpdate = s.lastUpdate.Add(d / time.Duration(max(1, s.active)))
 }
