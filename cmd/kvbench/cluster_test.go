@@ -104,7 +104,7 @@ func TestMission(t *testing.T) {
 	for _, step := range cluster.ScenarioSteps("mission") {
 		require.Contains(t, string(chart), ">"+step+"<")
 	}
-	require.Regexp(t, `healthy +cambium +\S+ +\d+\.\d\d +\d+\.\d\d\n`, string(out), "fsyncs and peer messages")
+	require.Regexp(t, `healthy +cambium +\S+ +\d+\.\d\d +\d+\.\d\d +\d+\n`, string(out), "fsyncs, peer messages and heap bytes")
 }
 
 // TestUpkeep bounds the bytes of every event. kvbench itself checks the gets and the stored values.

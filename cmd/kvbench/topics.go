@@ -120,7 +120,7 @@ const compareHelp = `To check a change for regressions, run the same command bef
   benchstat base.txt new.txt`
 
 const jsonHelp = `Engine reports have the schema cambium.kvbench/1, and cluster reports have
-cambium.kvbench.cluster/2. Within a schema version, a measured figure keeps its
+cambium.kvbench.cluster/3. Within a schema version, a measured figure keeps its
 field. Durations are in nanoseconds (_ns) and sizes are in bytes. A value that was
 not measured is absent or 0.
 
@@ -156,12 +156,16 @@ Each element of runs[].phases[] is one workload, with these fields:
 
 const missionHelp = `kvbench cluster --scenario mission measures p99 latency with more data than memory,
 during node failures and under overload. It starts three nodes with 256 MiB each, and
-writes a million values of 1,000 bytes. In each step, 256 clients then send a total of
-1,000 operations per second and node for 15 s, on a fixed schedule. Keys are chosen
-uniformly, and 80 % of the operations are gets. A run takes about 20 minutes and 5 GB
-of disk.
+writes a million values of 1,000 bytes. In each step, 256 clients then send operations
+for 15 s, on a fixed schedule. Keys are chosen uniformly, and 80 % of the operations
+are gets. A run takes about 30 minutes and 5 GB of disk.
 
-  light              a third of the rate
+Except for the overloads, each step runs at 1,000 operations per second in total, and
+then with the suffix -3x at 3,000. In the project's goal, each node has its own
+machine, coordinates 1,000 operations per second and is a replica for 3,000. Three
+nodes that serve 1,000 in total put that load on one machine, so 3,000 are three
+times the mission's load.
+
   healthy            quorum operations, 30 s after the keys were written
   gets               only gets
   flush              the first window of 3 s in which a node completes a flush
@@ -169,6 +173,7 @@ of disk.
   paused             it is paused for 150 of every 200 ms
   restarted          it shuts down cleanly and starts again
   rebuilt            it starts with an empty disk
+  compacting         all nodes compact, after a burst of puts
   overload           twice the capacity, which a closed loop measures first;
                      overload-onset reports the first 2 s
   linearizable       linearizable operations on the same keys
@@ -178,11 +183,9 @@ of disk.
   linearizable-overload
                      as overload, on those keys
 
-The targets are:
+The steps with the suffix -3x have no targets. Those of the others are:
 
-  - In light, healthy, linearizable and linearizable-keys, the p99 is below 10 ms
-    for gets and 20 ms for puts.
-  - During a flush or a fault, the p99 is less than twice that of healthy.
+  - The p99 is below 10 ms for gets and 20 ms for puts, except under overload.
   - Under overload, 80 % of the capacity succeeds, with a p99 below 250 ms. In the
     other steps, no operation fails.
   - linearizable-gets takes less than 1.3 times the CPU time of gets.
@@ -190,9 +193,9 @@ The targets are:
 After the last fault, kvbench reads every key. A lost write or a stale get fails the
 run. The chart in mission.svg shows the p99 in each second of the first round.
 
---phases selects steps. The faults have latency targets only if healthy runs too.
---start, --memory, --keys, --value-size, --rate, --duration and --sync change the
-setup. The systems in --peer run light, healthy, killed, paused and restarted.
+--phases selects steps. With --rate, each runs once at that rate. --start, --memory,
+--keys, --value-size, --duration and --sync change the setup. The systems in --peer
+run healthy, killed, paused and restarted.
 
 With --reuse, a run starts from the data that an earlier one has kept in --dir. The
 first put of each key then has no causal context, and only the new writes are checked
@@ -291,6 +294,7 @@ kvbench can check every get.
 CPU time is reported per successful operation. It determines throughput if servers
 and clients share cores. It rises at lower load, because batches are smaller.
 
-Pauses are the CPU time that busy threads lost to other processes or the hypervisor
-in the second before the servers started. They inflate the tail latency of every
-system.`
+The machine's p99 is how late kvbench's main process woke from short sleeps during
+the step. The servers and the clients run in other processes.
+Such delays come from the hypervisor or from busy CPUs, so the measured system can
+raise them too. kvbench never subtracts them.`

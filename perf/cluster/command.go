@@ -259,7 +259,6 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 	}
 	m.result.Reused = len(addrs) > 0
 	unix.Sync() // do not charge this engine for earlier writes that are still in the page cache
-	m.result.Pauses = host.MeasurePauses(time.Second)
 	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir, addrs: addrs}
 	if err := s.start(ctx, engine, m.cfg); err != nil {
 		s.supervisor.Close()

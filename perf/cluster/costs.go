@@ -27,6 +27,7 @@ const (
 	grpcBytes      = "grpc_bytes"
 	compactedBytes = "compacted_bytes"
 	corruptions    = "corruptions"
+	heapBytes      = "heap_bytes"  // allocated, including those freed since
 	tableBytes     = "table_bytes" // without obsolete tables
 )
 
@@ -39,6 +40,7 @@ var costOfMetric = map[string]string{
 	"cambium_grpc_bytes_total":       grpcBytes,
 	"cambium_corruptions_total":      corruptions,
 	"cambium_engine_level_bytes":     tableBytes,
+	"go_memstats_alloc_bytes_total":  heapBytes,
 
 	`cambium_engine_written_bytes_total{cause="compaction"}`: compactedBytes,
 }
@@ -97,10 +99,10 @@ func (c costs) since(before costs) costs {
 // printCosts prints the costs per successful operation, if any are known.
 func (r *report) printCosts(t *perfreport.Text) {
 	g := cli.NewGrid(0, 1)
-	g.Row("step", "engine", "disk reads/op", "fsyncs/op", "peer messages/op")
+	g.Row("step", "engine", "disk reads/op", "fsyncs/op", "peer messages/op", "heap bytes/op")
 	known := false
 	r.forEachRow(func(step, engine string, list []stepResult) {
-		cell := func(name string) string {
+		cell := func(name, format string) string {
 			var values []float64
 			for _, m := range list {
 				if n, ok := m.Costs[name]; ok {
@@ -112,11 +114,11 @@ func (r *report) printCosts(t *perfreport.Text) {
 			}
 			known = true
 			slices.Sort(values)
-			return fmt.Sprintf("%.2f", middle(values))
+			return fmt.Sprintf(format, middle(values))
 		}
-		g.Row(step, engine, cell(diskReads), cell(fsyncs), cell(peerMessages))
+		g.Row(step, engine, cell(diskReads, "%.2f"), cell(fsyncs, "%.2f"), cell(peerMessages, "%.2f"), cell(heapBytes, "%.0f"))
 	})
 	if known {
-		t.Table("Costs", "medians for all servers: reads of the whole device, fsyncs of WALs, and peer requests without their replies", g)
+		t.Table("Costs", "medians for all servers: reads of the whole device, fsyncs of WALs, peer requests without their replies, and allocations", g)
 	}
 }

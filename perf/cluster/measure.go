@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // engineBench is the benchmark of one engine in one round.
@@ -96,21 +97,29 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 	if err := forEach(all, func(m *engineBench) error { return m.warmUp(ctx, loadgen.Step{Op: loadgen.OpLoad, Mix: mix}) }); err != nil {
 		return err
 	}
-	list, since := make([]stepResult, len(all)), make([]func() *time.Duration, len(all))
+	list := make([]stepResult, len(all))
+	since := make([]func() *time.Duration, len(all))
+	wakeups := make([]perfreport.Histogram, len(all))
 	for i, m := range all {
-		list[i].Name, since[i] = mix.Name, m.servers.cpu()
+		list[i].Name = mix.Name
+		list[i].Costs = m.servers.costsSoFar(ctx)
+		delete(list[i].Costs, diskReads) // they would include those of the other engines
+		since[i] = m.servers.cpu()
+		wakeups[i] = perfreport.NewHistogram()
 	}
 	parts := max(1, int(b.cfg.Duration/timeSlice))
 	for part := range parts {
 		// Rotate the order, since an engine's background work may spill into the next slice.
 		for i := range all {
 			at := (part + i) % len(all)
+			stop := measureWakeups(wakeups[at])
 			result, err := all[at].runStep(ctx, loadgen.Step{
 				Op:       loadgen.OpLoad,
 				Mix:      mix,
 				Duration: b.cfg.Duration / time.Duration(parts),
 				Continue: part < parts-1,
 			})
+			stop()
 			if err != nil {
 				return fmt.Errorf("%s: %w", all[at].result.Engine, err)
 			}
@@ -119,6 +128,8 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 	}
 	for i, m := range all {
 		list[i].Duration, list[i].ServerCPU, list[i].ServerRSS = b.cfg.Duration, since[i](), m.servers.resident()
+		list[i].Costs = m.servers.costsSoFar(ctx).since(list[i].Costs)
+		list[i].Wakeups = new(wakeups[i].Summary("wake-up"))
 		m.record(list[i])
 	}
 	return nil
@@ -162,7 +173,11 @@ func (m *engineBench) measureNow(ctx context.Context, name string, s loadgen.Ste
 		s.Profile = m.profileName(name, "clients")
 		m.profileServers(gctx, g, name, s.Duration, ended)
 	}
+	wakeups := perfreport.NewHistogram()
+	stop := measureWakeups(wakeups)
 	measured.Result, err = m.runStep(ctx, s)
+	stop()
+	measured.Wakeups = new(wakeups.Summary("wake-up"))
 	close(ended)
 	err = cmp.Or(err, g.Wait())
 	measured.ServerCPU = used()

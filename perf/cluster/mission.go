@@ -2,6 +2,9 @@ package cluster
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
@@ -13,15 +16,18 @@ import (
 const mission = "mission"
 
 const (
-	// missionRate is the default number of operations per second and node.
+	// missionRate is the total number of operations per second that gives one machine the load of
+	// a node of the mission. With three replicas, that is 3,000 replica requests per second.
 	missionRate = 1000
-	// lightDivisor is the ratio of the configured rate to that of a light step.
-	lightDivisor = 3
+	// tripledSuffix ends the name of a step that runs at three times missionRate.
+	tripledSuffix = "-3x"
 	// maxFlushLoad is the length of the schedule after which measureFlush gives up. It fixes the
 	// number of operations, whatever the duration of a step and the speed of the machine.
 	maxFlushLoad = 5 * time.Minute
-	// flushWindowsPerStep is the ratio of a step's duration to that of a window.
-	flushWindowsPerStep = 5
+	// maxBursts is the number of bursts after which measureCompactions gives up.
+	maxBursts = 100
+	// windowsPerStep is the ratio of a step's duration to that of a window.
+	windowsPerStep = 5
 )
 
 // missionStep is one step of the scenario. Unless it says otherwise, it is an open loop with 80 %
@@ -33,8 +39,8 @@ type missionStep struct {
 	event func(node string, length time.Duration) []action
 	// load is the rate as a multiple of the cluster's capacity, or 0 for the configured rate.
 	load     float64
-	light    bool // see lightDivisor
 	flush    bool // see measureFlush
+	compacts bool // see measureCompactions
 	onlyGets bool
 	peers    bool // the other systems run the step too
 }
@@ -48,12 +54,11 @@ const (
 	linearizableKeys // only two fifths of the keys, because they take longer to write
 )
 
-// The names of the steps to which other steps are compared.
-const healthyStep, getsStep, capacitySuffix = "healthy", "gets", "-capacity"
+// The parts of step names that the report refers to.
+const getsStep, overloadStep, capacitySuffix = "gets", "overload", "-capacity"
 
 var missionSteps = []missionStep{
-	{name: "light", light: true, peers: true},
-	{name: healthyStep, peers: true},
+	{name: "healthy", peers: true},
 	{name: getsStep, onlyGets: true},
 	{name: "flush", flush: true},
 	{name: "killed", peers: true, event: func(node string, length time.Duration) []action {
@@ -71,12 +76,16 @@ var missionSteps = []missionStep{
 	{name: "rebuilt", event: func(node string, _ time.Duration) []action {
 		return []action{{0, "kill", node}, {0, "wipe", node}, {0, "start", node}}
 	}},
-	{name: "overload", load: 2},
+	{name: "compacting", compacts: true},
+	{name: overloadStep, load: 2},
 	{name: "linearizable", keys: eventualKeysReadLinearizably},
 	{name: "linearizable-keys", keys: linearizableKeys},
 	{name: "linearizable-gets", keys: linearizableKeys, onlyGets: true},
-	{name: "linearizable-overload", keys: linearizableKeys, load: 2},
+	{name: "linearizable-" + overloadStep, keys: linearizableKeys, load: 2},
 }
+
+// hasMissionLoads reports whether the mission scenario runs at its own rates, without --rate.
+func (c Config) hasMissionLoads() bool { return c.Scenario == mission && c.Rate == halfRate }
 
 // runMission prepares the keys and runs the selected steps.
 func (m *engineBench) runMission(ctx context.Context) error {
@@ -91,17 +100,19 @@ func (m *engineBench) runMission(ctx context.Context) error {
 		if !m.cfg.selects(s.name) || (!s.peers && m.result.Engine != loadgen.Cambium) {
 			continue
 		}
-		if s.keys != keys {
+		if s.keys != keys || s.compacts { // the puts that follow could hide a loss
 			if err := m.verifyAfter(ctx, unverified); err != nil {
 				return err
 			}
+			unverified = -1
+		}
+		if s.keys != keys {
 			if err := m.useKeys(ctx, s.keys); err != nil {
 				return err
 			}
 			keys = s.keys
-			unverified = -1
 		}
-		if err := m.runMissionStep(ctx, s); err != nil {
+		if err := m.runAtAllRates(ctx, s); err != nil {
 			return err
 		}
 		if s.event != nil {
@@ -158,29 +169,39 @@ func (m *engineBench) useKeys(ctx context.Context, keys missionKeys) error {
 }
 
 // settle gives the servers the time of two steps to finish the compactions that a fill has left.
-// They would otherwise slow the next step, with which the events are compared.
+// They would otherwise slow the next step.
 func (m *engineBench) settle(ctx context.Context) error {
 	return sleep(ctx, 2*m.cfg.Duration)
 }
 
+// runAtAllRates measures a step at the configured rate, or else at the mission's load and at three
+// times that load.
+func (m *engineBench) runAtAllRates(ctx context.Context, s missionStep) error {
+	if !m.cfg.hasMissionLoads() || s.load > 0 {
+		return m.runMissionStep(ctx, s, float64(m.cfg.Rate))
+	}
+	if err := m.runMissionStep(ctx, s, missionRate); err != nil {
+		return err
+	}
+	s.name += tripledSuffix
+	return m.runMissionStep(ctx, s, 3*missionRate)
+}
+
 // runMissionStep measures one step. After an event, it waits until the servers have recovered.
-func (m *engineBench) runMissionStep(ctx context.Context, s missionStep) (err error) {
-	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: float64(m.cfg.Rate), Duration: m.cfg.Duration}
+func (m *engineBench) runMissionStep(ctx context.Context, s missionStep, rate float64) (err error) {
+	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: rate, Duration: m.cfg.Duration}
 	step.Pooled = true
-	step.Timeline = true
+	step.Timeline = !strings.HasSuffix(s.name, tripledSuffix) // the chart has no room for both loads
 	if s.onlyGets {
 		step.Mix.Puts = 0
-	}
-	if m.cfg.Rate == halfRate { // --rate was not given
-		step.Rate = float64(missionRate * m.cfg.Nodes)
 	}
 	switch {
 	case s.load > 0:
 		return m.measureOverload(ctx, s, step)
 	case s.flush:
 		return m.measureFlush(ctx, s.name, step)
-	case s.light:
-		step.Rate /= lightDivisor
+	case s.compacts:
+		return m.measureCompactions(ctx, s.name, step)
 	}
 	var plan []action
 	if s.event != nil {
@@ -220,7 +241,7 @@ func (m *engineBench) measureOverload(ctx context.Context, s missionStep, step l
 
 // measureFlush runs step in short windows, and records the first in which a node completes a flush.
 func (m *engineBench) measureFlush(ctx context.Context, name string, step loadgen.Step) error {
-	step.Duration /= flushWindowsPerStep
+	step.Duration /= windowsPerStep
 	for scheduled := time.Duration(0); scheduled < maxFlushLoad; scheduled += step.Duration {
 		measured, err := m.measureNow(ctx, name, step, nil)
 		if err != nil || measured.Costs[flushes] > 0 {
@@ -228,23 +249,68 @@ func (m *engineBench) measureFlush(ctx context.Context, name string, step loadge
 			return err
 		}
 	}
-	m.progressf("  skipped %s: no node flushed within %s; raise --rate or --value-size\n", name, maxFlushLoad)
-	m.result.Skipped = append(m.result.Skipped, name)
+	m.skip(name, fmt.Sprintf("no node flushed within %s; raise --rate or --value-size", maxFlushLoad))
 	return nil
+}
+
+// measureCompactions overwrites keys as fast as possible until all nodes compact, and then runs
+// step. It starts again if a node has written nothing for a compaction during step.
+func (m *engineBench) measureCompactions(ctx context.Context, name string, step loadgen.Step) error {
+	burst := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Puts: 100}, Duration: step.Duration / windowsPerStep}
+	for range maxBursts {
+		allHaveCompacted := m.servers.watchCompactions(ctx)
+		if _, err := m.runStep(ctx, burst); err != nil {
+			return err
+		}
+		if !allHaveCompacted() {
+			continue
+		}
+		allHaveCompacted = m.servers.watchCompactions(ctx)
+		measured, err := m.measureNow(ctx, name, step, nil)
+		if err != nil {
+			return err
+		}
+		if allHaveCompacted() {
+			m.record(measured)
+			return m.settle(ctx)
+		}
+	}
+	m.skip(name, "the nodes never compacted together; raise --keys or --value-size")
+	return nil
+}
+
+// watchCompactions returns a function that reports whether every node has written the output of a
+// compaction since this call.
+func (s *servers) watchCompactions(ctx context.Context) (allHaveCompacted func() bool) {
+	written := func(sv *server) float64 {
+		c := costs{}
+		_ = c.addServer(ctx, sv) // the next step reports a node that has exited
+		return c[compactedBytes]
+	}
+	before := map[*server]float64{}
+	for _, sv := range s.list {
+		before[sv] = written(sv)
+	}
+	return func() bool {
+		return !slices.ContainsFunc(s.list, func(sv *server) bool { return written(sv) <= before[sv] })
+	}
+}
+
+func (m *engineBench) skip(step, reason string) {
+	m.progressf("  skipped %s: %s\n", step, reason)
+	m.result.Skipped = append(m.result.Skipped, step)
 }
 
 // The targets of the scenario.
 const (
 	getLatencyTarget, putLatencyTarget = 10 * time.Millisecond, 20 * time.Millisecond
-	// eventLatencyTarget limits the p99 during an event, relative to that of the healthy cluster.
-	eventLatencyTarget = 2
 	// Under overload, overloadShareTarget of the capacity succeeds within overloadLatencyTarget.
 	overloadShareTarget, overloadLatencyTarget = 0.8, 250 * time.Millisecond
 	// linearizableCPUTarget limits the servers' CPU time for a get, relative to a quorum get.
 	linearizableCPUTarget = 1.3
 )
 
-// missionVerdicts returns the verdicts of the scenario.
+// missionVerdicts returns the verdicts of the scenario. The tripled steps have no targets.
 func (r *report) missionVerdicts() (list []verdict) {
 	results := func(step string) []stepResult { return r.stepResults(step, loadgen.Cambium) }
 	addMedian := func(step, name string, limit float64, values []float64) {
@@ -272,24 +338,23 @@ func (r *report) missionVerdicts() (list []verdict) {
 	getP99 := func(m stepResult) float64 { return p99Of(m.Gets).Seconds() }
 	putP99 := func(m stepResult) float64 { return p99Of(m.Puts).Seconds() }
 	for _, s := range missionSteps {
-		switch {
-		case s.load > 0 && len(results(s.name)) > 0:
+		if len(results(s.name)) == 0 {
+			continue
+		}
+		if s.load > 0 {
 			list = append(list, throughputVerdict(s.name, "capacity", results(s.name), results(s.name+capacitySuffix), overloadShareTarget))
 			add(s.name, "p99 in seconds", overloadLatencyTarget.Seconds(), func(m stepResult) float64 { return max(getP99(m), putP99(m)) })
 			continue
-		case s.onlyGets && s.keys == linearizableKeys:
-			addRatio(s.name, results(getsStep), "CPU / quorum", linearizableCPUTarget, stepResult.cpuPerOp)
-		case s.onlyGets:
-		case s.event != nil || s.flush:
-			addRatio(s.name, results(healthyStep), "get p99 / healthy", eventLatencyTarget, getP99)
-			addRatio(s.name, results(healthyStep), "put p99 / healthy", eventLatencyTarget, putP99)
-		default:
-			add(s.name, "get p99 in seconds", getLatencyTarget.Seconds(), getP99)
+		}
+		add(s.name, "get p99 in seconds", getLatencyTarget.Seconds(), getP99)
+		if !s.onlyGets {
 			add(s.name, "put p99 in seconds", putLatencyTarget.Seconds(), putP99)
-			for _, peer := range r.Config.Peers {
-				addRatio(s.name, r.stepResults(s.name, peer), "get p99 / "+peer, 1, getP99)
-				addRatio(s.name, r.stepResults(s.name, peer), "put p99 / "+peer, 1, putP99)
-			}
+		} else if s.keys == linearizableKeys {
+			addRatio(s.name, results(getsStep), "CPU / quorum", linearizableCPUTarget, stepResult.cpuPerOp)
+		}
+		for _, peer := range r.Config.Peers {
+			addRatio(s.name, r.stepResults(s.name, peer), "get p99 / "+peer, 1, getP99)
+			addRatio(s.name, r.stepResults(s.name, peer), "put p99 / "+peer, 1, putP99)
 		}
 		add(s.name, "errors", 1, func(m stepResult) float64 { return float64(m.Failed + m.Unknown + m.NotStarted) })
 	}

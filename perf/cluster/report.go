@@ -4,17 +4,17 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/tool/results"
-	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // schema identifies the JSON format of report. Adding a field keeps the version. Removing a field
 // or changing its meaning increments it.
-const schema = "cambium.kvbench.cluster/2"
+const schema = "cambium.kvbench.cluster/3"
 
 // report is the result of `kvbench cluster`.
 type report struct {
@@ -34,8 +34,6 @@ type engineRun struct {
 	Reused bool         `json:"reused,omitempty"` // the servers started with the data of an earlier round
 	// Skipped names the selected steps that could not be measured.
 	Skipped []string `json:"skipped,omitempty"`
-	// Pauses holds the machine's scheduling pauses, measured just before the servers started.
-	Pauses host.Pauses `json:"pauses"`
 }
 
 // stepResult is the load generator's result for a step, plus measurements of the servers.
@@ -47,6 +45,8 @@ type stepResult struct {
 	Recovery  *recovery      `json:"recovery,omitempty"`      // set only for a step with faults
 	Costs     costs          `json:"costs,omitempty"`         // set only for a step without faults
 	Upkeep    *upkeepCost    `json:"upkeep,omitempty"`        // set only in the scenario "upkeep"
+	// Wakeups is how late the machine woke a sleeping process during the step; see measureWakeups.
+	Wakeups *perfreport.Latency `json:"wakeups,omitempty"`
 	// Unsettled is set after a step of plain puts. It counts the keys that did not have exactly the
 	// value of one final plain put.
 	Unsettled *int64 `json:"unsettled,omitempty"`
@@ -265,7 +265,9 @@ func (r *report) missedTargets() (all []string) {
 	}
 	for _, run := range r.Runs {
 		for _, step := range run.Skipped {
-			all = append(all, fmt.Sprintf("%s: skipped in round %d, so its targets were not checked", step, run.Round+1))
+			if !strings.HasSuffix(step, tripledSuffix) {
+				all = append(all, fmt.Sprintf("%s: skipped in round %d, so its targets were not checked", step, run.Round+1))
+			}
 		}
 	}
 	return all

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
@@ -42,6 +41,7 @@ func sample() *report {
 		half.Errors, half.Example = map[string]int64{"timeout": 2, "unavailable": 1}, "put \"k\": needs 2"
 		half.Recovery = &recovery{AllUp: 40 * time.Millisecond, Drained: 900 * time.Millisecond, Converged: 2 * time.Second, PeakHintBytes: 3 << 20}
 		half.Recovery.Verified = true
+		half.Wakeups = &perfreport.Latency{P99: 4 * time.Millisecond}
 		peer := step("put-half", 1000, 1000, 30*time.Millisecond)
 		peer.Recovery = &recovery{Verified: true}
 		unknown := step("get", 0, 60_000, time.Millisecond)
@@ -50,7 +50,6 @@ func sample() *report {
 			engineRun{
 				Round:  round,
 				Engine: loadgen.Redis,
-				Pauses: host.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond},
 				Steps:  []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown},
 			},
 			engineRun{

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/tool/cli"
-	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
@@ -34,7 +33,6 @@ func (r *report) printLoad(t *perfreport.Text) {
 	r.throughput(t)
 	r.latencies(t)
 	r.printCosts(t)
-	r.pauses(t)
 	r.outcomes(t)
 	r.recoveries(t)
 	r.hotKeys(t)
@@ -78,35 +76,40 @@ func (m stepResult) perOp(cpu *time.Duration) string {
 	return cli.Seconds(*cpu / time.Duration(max(1, m.OK)))
 }
 
+// latencies prints the table of latencies. The mission scenario has one for each of its loads.
 func (r *report) latencies(t *perfreport.Text) {
+	if !r.Config.hasMissionLoads() {
+		r.latenciesOf(t, "Latency", func(string) bool { return true })
+		return
+	}
+	isTripled := func(step string) bool { return strings.HasSuffix(step, tripledSuffix) }
+	isOverload := func(step string) bool { return strings.Contains(step, overloadStep) }
+	r.latenciesOf(t, "Latency at the mission's load", func(step string) bool { return !isTripled(step) && !isOverload(step) })
+	r.latenciesOf(t, "Latency at three times the mission's load", isTripled)
+	r.latenciesOf(t, "Latency under overload", isOverload)
+}
+
+func (r *report) latenciesOf(t *perfreport.Text, title string, includes func(step string) bool) {
 	g := cli.NewGrid(0, 1, 2)
-	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max")
+	g.Row("step", "engine", "op", "p50", "p90", "p99", "p99.9", "max", "machine's p99")
+	hasRows := false
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		m, _, _ := median(list)
+		machine := "-"
+		if m.Wakeups != nil {
+			machine = cli.Seconds(m.Wakeups.P99)
+		}
 		for _, l := range []*perfreport.Latency{m.Puts, m.Gets, m.Failures} {
-			if l != nil {
-				g.Row(name, engine, l.Op, cli.Seconds(l.P50), cli.Seconds(l.P90), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max))
+			if l != nil && includes(m.Name) {
+				g.Row(name, engine, l.Op, cli.Seconds(l.P50), cli.Seconds(l.P90), cli.Seconds(l.P99), cli.Seconds(l.P999), cli.Seconds(l.Max), machine)
 				name, engine = "", ""
+				hasRows = true
 			}
 		}
 	})
-	t.Table("Latency", "in an open loop, measured from each operation's scheduled start", g)
-}
-
-// pauses prints the scheduling pauses, which the machine itself adds to latencies.
-func (r *report) pauses(t *perfreport.Text) {
-	_, engines := r.names()
-	g := cli.NewGrid(0, 1)
-	for _, engine := range engines {
-		var worst host.Pauses
-		for _, run := range r.Runs {
-			if run.Engine == engine && run.Pauses.Longest >= worst.Longest {
-				worst = run.Pauses
-			}
-		}
-		g.Row(engine, worst)
+	if hasRows {
+		t.Table(title, "from the scheduled start in an open loop; the machine's p99 is how late another process woke from short sleeps", g)
 	}
-	t.Table("Pauses", "CPU time that the machine withheld from busy threads just before the servers started; worst round", g)
 }
 
 func (r *report) outcomes(t *perfreport.Text) {
