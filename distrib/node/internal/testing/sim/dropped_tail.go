@@ -34,11 +34,19 @@ func (w *world) dropTail(n *node, duration time.Duration) {
 	n.store = damaged
 	n.checkCrash(p, before)
 	n.suffer(lostTail)
+	if n.hasGarbledData() { // the tail may have overwritten an undecodable entry
+		n.suffer(corrupted)
+	}
 	w.afterHold(duration, n.start)
 }
 
 // canDropTail reports whether the cluster must recover if n drops a tail.
-func (w *world) canDropTail(n *node) bool { return !w.loadEnded && w.canHarm(n, lostTail) }
+func (w *world) canDropTail(n *node) bool { return !w.loadEnded && w.toleratesLostTail(n) }
+
+func (w *world) toleratesLostTail(n *node) bool {
+	mayUncoverGarbage := slices.ContainsFunc(n.garbled, func(storeKey []byte) bool { return !isDerived(storeKey) })
+	return w.canHarm(n, lostTail) && (!mayUncoverGarbage || w.canHarm(n, corrupted))
+}
 
 // maybeDamageTail is called after an fsync of replicated writes. It sometimes damages them just
 // after the node has acknowledged them, when they matter most.
