@@ -172,8 +172,9 @@ func (m *loadMonitor) compactionDutyCycle(minDutyCycle float64) float64 {
 // mayHaveWaiters reports whether a caller may be waiting for the running compactions. That can be a
 // manual compaction, WaitIdle, or a write that needs the disk space which they have claimed.
 func (m *loadMonitor) mayHaveWaiters() bool {
-	s, disk := m.db.scheduler.State(), m.db.disk
-	return s.Pauses > 0 || s.FlushWaiters > 0 || disk.NearlyFull.Load() || disk.CompactionBlocked.Load()
+	db := m.db
+	s := db.scheduler.State()
+	return s.Pauses > 0 || s.FlushWaiters > 0 || db.disk.NearlyFull.Load() || db.disk.CompactionBlocked.Load()
 }
 
 // verifyShare returns the fraction of Options.VerifyRate that Verify may use now.
