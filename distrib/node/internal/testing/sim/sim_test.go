@@ -94,12 +94,13 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.Notifications)
 	require.NotZero(t, many.sum.Restores)
 	require.NotZero(t, many.sum.Recoveries)
-	// Few seeds reap a linearizable key before the load ends, so a short run may need more.
+	// About one seed in 400 reaps a linearizable key before the load ends, so a run may need more.
 	many.only = nil
-	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < end+300; seed += 10 {
+	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < end+3000; seed += 10 {
 		many.run(seed, seed+10)
 		many.requireNoFailure(t)
 	}
+	t.Logf("%d seeds in total", many.seeds)
 	require.NotZero(t, many.sum.ReapedLinear)
 	require.NotZero(t, many.sum.ReplicaChanges)
 }
