@@ -20,7 +20,6 @@ import (
 
 // TestLargestTransactions runs transactions at both limits, with the default settings.
 func TestLargestTransactions(t *testing.T) {
-	testenv.FullSpeed(t)
 	testenv.Slow(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {

@@ -14,8 +14,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"runtime/debug"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -105,15 +103,5 @@ func ClearSettings() {
 		if ok && setting != "ACCEPTANCE" && setting != "SOAK" && !strings.HasPrefix(setting, "TEST_") {
 			_ = os.Unsetenv(name)
 		}
-	}
-}
-
-// FullSpeed skips a test under the race detector. Such a test needs more work within a fixed
-// timeout of the product than the detector allows.
-func FullSpeed(t testing.TB) {
-	t.Helper()
-	info, ok := debug.ReadBuildInfo()
-	if ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		t.Skip("the race detector is too slow for the product's timeouts")
 	}
 }

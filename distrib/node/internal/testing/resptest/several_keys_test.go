@@ -87,7 +87,6 @@ func numbered(name string, count int, pattern string) (line string) {
 }
 
 func TestLimitsOfSeveralKeys(t *testing.T) {
-	testenv.FullSpeed(t)
 	n := startNode(t, node.Config{Metrics: "127.0.0.1:0"})
 	s := connect(t, redis.Options{Addr: n.RESPAddr()})
 	expectFallbacks := func(count int) {
