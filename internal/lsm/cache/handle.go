@@ -125,10 +125,12 @@ func (h *Handle) free() {
 
 // poison overwrites a freed buffer in builds with invariants.
 func poison(b []byte) {
-	if !invariants.Enabled {
+	if !invariants.Enabled || len(b) == 0 {
 		return
 	}
-	for i := range b {
-		b[i] = 0xdb
+	// The race detector checks a copy much faster than the same number of single writes.
+	b[0] = 0xdb
+	for filled := 1; filled < len(b); filled *= 2 {
+		copy(b[filled:], b[:filled])
 	}
 }
