@@ -15,6 +15,8 @@ import (
 const (
 	// SweepInterval is the time between two calls of Sweep.
 	SweepInterval = 5 * time.Second
+	// maxPatience limits leftover.patience, so that an abandoned intent is gone within a minute.
+	maxPatience = 4 * SweepInterval
 	// pushTimeout limits the work to end the intents of one attempt.
 	pushTimeout = 5 * time.Second
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
@@ -80,7 +82,18 @@ type leftover struct {
 	sweeps int              // the number of earlier sweeps that have found it
 }
 
-// Sweep ends the attempts that its previous call has found too, because no other operation may ever
+// patience returns the number of additional sweeps that leave the attempt alone. It grows with the
+// time that the transaction has spent before the attempt. Sweeps would otherwise abort every
+// attempt of a slow transaction.
+func (l *leftover) patience() int {
+	if l.intent == nil {
+		return 0
+	}
+	age := time.UnixMilli(l.intent.Time.Millis()).Sub(time.Unix(0, int64(l.intent.Priority)))
+	return int(min(max(age, 0), maxPatience) / SweepInterval)
+}
+
+// Sweep ends the attempts that earlier calls have found too, because no other operation may ever
 // touch their keys. scan is replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
 	found := map[distrib.OpID]*leftover{}
@@ -104,6 +117,9 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	c.swept = found
 	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
 	for _, l := range old {
+		if l.sweeps <= l.patience() {
+			continue
+		}
 		group.Go(func() error {
 			c.sweep(ctx, l)
 			return nil

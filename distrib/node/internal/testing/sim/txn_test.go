@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,9 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	protocol "github.com/cambiumdb/cambium/distrib/internal/model/txn"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 )
 
 // newTxnScript returns a cluster of five nodes whose history does not follow its keys.
@@ -116,6 +120,22 @@ func TestDeadCoordinator(t *testing.T) {
 		}
 		require.Len(t, outcomes, 2, "the test must leave both a committed and an open transaction behind")
 	}
+}
+
+// Every attempt takes longer than two sweeps, as one with large values does on a slow link.
+func TestSlowTransactionCommits(t *testing.T) {
+	s := newTxnScript(t, 2)
+	p := s.nodes[0].process
+	ctx, cancel := scheduler{p}.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}, {Stored: s.keys[1], MayWrite: true}}}
+	q.Decide = func([]protocol.Read) ([]protocol.Write, error) {
+		return []protocol.Write{{Key: 0}, {Key: 1}}, sched.Sleep(ctx, scheduler{p}, 3*txn.SweepInterval)
+	}
+	err := errors.New("the transaction has not ended")
+	p.after(0, func() { scheduler{p}.Go(func() { _, err = p.Txn.Run(ctx, q) }) })
+	s.run(s.now + time.Minute + time.Second)
+	require.NoError(t, err)
 }
 
 // TestContendedKeys runs transactions in a cycle of keys, so that they would deadlock, beside
