@@ -74,7 +74,7 @@ func flagIf(set bool, bit byte) byte {
 func AppendRequest(dst []byte, r *Request) []byte {
 	size := headerBytes
 	if r.Kind == Accept {
-		size += r.Value.Size()
+		size += r.Value.encodedSize()
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData)|
@@ -117,7 +117,7 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	has := !r.Omitted && !r.Accepted.Zero() && r.OK
 	size := headerBytes
 	if has {
-		size += r.Value.Size()
+		size += r.Value.encodedSize()
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|
@@ -166,6 +166,7 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 	flags := flagIf(o.Value.Deleted, flagDeleted) | flagIf(o.Retried, flagRetried) | flagIf(o.AllowUncommitted, flagUncommitted) |
 		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual) |
 		flagIf(o.AllowLargeRecord, flagLargeRecord) | flagIf(o.Continuation, flagContinuation) | flagIf(o.IgnoreIntent, flagIgnoreIntent)
+	dst = slices.Grow(dst, headerBytes+len(o.Expect)+len(o.Value.Data))
 	dst = append(dst, wireVersion, byte(o.Kind)|flagIf(o.OmitValues, kindOmitValues), byte(o.If), flags)
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))

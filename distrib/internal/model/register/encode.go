@@ -30,7 +30,7 @@ const hasIntent = 1 << 15
 // Integers with a width are big-endian, and the others are uvarints. Equal states have equal
 // encodings.
 func AppendState(dst []byte, s *State) []byte {
-	dst = slices.Grow(dst, headerBytes+s.Value.Size())
+	dst = slices.Grow(dst, headerBytes+s.Value.encodedSize())
 	version := byte(stateVersion)
 	if s.Copied {
 		version = copiedVersion
@@ -49,6 +49,16 @@ func appendBallot(dst []byte, b Ballot) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(b.Time))
 	dst = binary.AppendUvarint(dst, b.Node)
 	return binary.AppendUvarint(dst, b.Incarnation)
+}
+
+// encodedSize estimates the length of the encoding of v, to size a buffer.
+func (v *Value) encodedSize() int {
+	const valueBytes, entryBytes, siblingBytes = 32, 32, 96
+	bytes := valueBytes + entryBytes*len(v.History)
+	for i := range v.Record {
+		bytes += siblingBytes + len(v.Record[i].Value.Data)
+	}
+	return bytes
 }
 
 // appendValue appends the encoding of v to dst and returns it.

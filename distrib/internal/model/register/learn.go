@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
 // Decision tells an acceptor that the value proposed for Key at Ballot is decided.
@@ -51,7 +53,9 @@ func (d *Decision) Learn(s *State, data core.Record) (next State, learned core.R
 }
 
 // lacks reports whether decided has a version that data does not know.
-func lacks(data, decided core.Record) bool { return len(unmergedWrites(data, decided)) > 0 }
+func lacks(data, decided core.Record) bool {
+	return slices.ContainsFunc(decided, func(s distrib.Sibling) bool { return !vclock.Covers(data, s.Dot) })
+}
 
 // AppendDecisions appends the encoding of list to dst and returns it. The list must have at most
 // MaxDecisions elements.
@@ -60,7 +64,7 @@ func AppendDecisions(dst []byte, list []Decision) []byte {
 	for i := range list {
 		size += headerBytes + len(list[i].Key)
 		if len(list[i].Value.Record) > 0 {
-			size += list[i].Value.Size()
+			size += list[i].Value.encodedSize()
 		}
 	}
 	dst = binary.AppendUvarint(append(slices.Grow(dst, size), wireVersion), uint64(len(list)))

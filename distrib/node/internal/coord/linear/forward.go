@@ -192,7 +192,7 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 // StartForwarded executes an operation that another node has forwarded to this one. It may relay
 // the operation once, to an owner that precedes this node and that the sender cannot reach. The
 // encodings and the contract of done are those of core.RegisterTransport.StartOperate. The
-// operation is canceled at deadline.
+// operation is canceled at deadline. StartForwarded retains key and operation.
 func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, done func(result []byte, err error)) {
 	op, err := register.DecodeOperation(operation)
 	if err != nil {
