@@ -16,7 +16,7 @@ const (
 	// SweepInterval is the time between two calls of Sweep.
 	SweepInterval = 5 * time.Second
 	// maxPatience limits leftover.patience, so that an abandoned intent is gone within a minute.
-	maxPatience = 4 * SweepInterval
+	maxPatience = 20 * time.Second
 	// pushTimeout limits the work to end the intents of one attempt.
 	pushTimeout = 5 * time.Second
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
@@ -79,32 +79,35 @@ type leftover struct {
 	intent *register.Intent // any of its intents
 	keys   [][]byte         // the keys with those intents
 	slot   []byte           // nil unless the node stores the commit record
-	sweeps int              // the number of earlier sweeps that have found it
+	since  time.Time        // when a sweep has first found it
+	tries  int              // the number of sweeps that have tried to end it
 }
 
-// patience returns the number of additional sweeps that leave the attempt alone. It grows with the
-// time that the transaction has spent before the attempt. Sweeps would otherwise abort every
+// patience returns how long sweeps leave the attempt alone after they have found it. That is the
+// age that the transaction had when it stored the intent. Sweeps would otherwise abort every
 // attempt of a slow transaction.
-func (l *leftover) patience() int {
+func (l *leftover) patience() time.Duration {
 	if l.intent == nil {
 		return 0
 	}
 	age := time.UnixMilli(l.intent.Time.Millis()).Sub(time.Unix(0, int64(l.intent.Priority)))
-	return int(min(max(age, 0), maxPatience) / SweepInterval)
+	return min(age, maxPatience)
 }
 
-// Sweep ends the attempts that earlier calls have found too, because no other operation may ever
-// touch their keys. scan is replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
+// Sweep ends the attempts that its previous call has found too, because no other operation may ever
+// touch their keys. An attempt of an old transaction gets up to maxPatience. scan is
+// replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
+	now := c.opts.Linear.Clock.Now()
 	found := map[distrib.OpID]*leftover{}
 	var old []*leftover
 	err := scan(func(key []byte, attempt distrib.OpID, intent *register.Intent) {
 		l := found[attempt]
 		if l == nil {
-			l = &leftover{}
+			l = &leftover{since: now}
 			found[attempt] = l
 			if earlier := c.swept[attempt]; earlier != nil {
-				l.sweeps = earlier.sweeps + 1
+				l.since, l.tries = earlier.since, earlier.tries
 				old = append(old, l)
 			}
 		}
@@ -117,9 +120,10 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	c.swept = found
 	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
 	for _, l := range old {
-		if l.sweeps <= l.patience() {
+		if now.Sub(l.since) < l.patience() {
 			continue
 		}
+		l.tries++
 		group.Go(func() error {
 			c.sweep(ctx, l)
 			return nil
@@ -153,7 +157,7 @@ func (c *Coordinator) sweep(ctx context.Context, l *leftover) {
 	if l.slot != nil && protocol.Retire(x.execute, l.slot, c.opts.Topology().IsOrphan) == nil {
 		ended = append(ended, l.slot)
 	}
-	if l.sweeps > 1 {
+	if l.tries > 1 {
 		x.refresh(ended)
 	}
 }

@@ -83,7 +83,11 @@ func TestDeadCoordinator(t *testing.T) {
 			s := newTxnScript(t, 3)
 			coordinator, other := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
 			s.call(coordinator, txnRequest("old", s.keys...))
-			s.start(coordinator, txnRequest("new", s.keys...), func(*api.SessionResponse) {})
+			q := txnRequest("new", s.keys...)
+			if !touched && delay/time.Millisecond%4 >= 2 {
+				q.GetTxn().Turn = 1 // sweeps wait longest for the oldest transaction
+			}
+			s.start(coordinator, q, func(*api.SessionResponse) {})
 			s.run(s.now + delay)
 			stopped := s.now
 			if delay/time.Millisecond%2 == 0 {
