@@ -241,6 +241,7 @@ type RegisterTransport interface {
 	// StartOperate asks a node to execute an operation with its own proposer for the key, without
 	// forwarding it again. The operation is delivered at most once, so that a duplicate cannot
 	// apply an operation that was reported as failed. Encode operation with
-	// register.AppendOperation, and decode result with register.DecodeResult.
+	// register.AppendOperation, and decode result with register.DecodeResult. The node may retain
+	// operation even after done, so the caller must never modify it.
 	StartOperate(deadline time.Time, to uint64, key, operation []byte, done func(result []byte, err error))
 }

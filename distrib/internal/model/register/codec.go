@@ -74,7 +74,7 @@ func flagIf(set bool, bit byte) byte {
 func AppendRequest(dst []byte, r *Request) []byte {
 	size := headerBytes
 	if r.Kind == Accept {
-		size += r.Value.encodedSize()
+		size += r.Value.encodedSizeHint()
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData)|
@@ -117,7 +117,7 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	has := !r.Omitted && !r.Accepted.Zero() && r.OK
 	size := headerBytes
 	if has {
-		size += r.Value.encodedSize()
+		size += r.Value.encodedSizeHint()
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|

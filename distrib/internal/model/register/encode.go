@@ -30,7 +30,7 @@ const hasIntent = 1 << 15
 // Integers with a width are big-endian, and the others are uvarints. Equal states have equal
 // encodings.
 func AppendState(dst []byte, s *State) []byte {
-	dst = slices.Grow(dst, headerBytes+s.Value.encodedSize())
+	dst = slices.Grow(dst, headerBytes+s.Value.encodedSizeHint())
 	version := byte(stateVersion)
 	if s.Copied {
 		version = copiedVersion
@@ -51,9 +51,9 @@ func appendBallot(dst []byte, b Ballot) []byte {
 	return binary.AppendUvarint(dst, b.Incarnation)
 }
 
-// encodedSize estimates the length of the encoding of v, to size a buffer.
-func (v *Value) encodedSize() int {
-	const valueBytes, entryBytes, siblingBytes = 32, 32, 96
+// encodedSizeHint estimates the length of the encoding of v, to size a buffer.
+func (v *Value) encodedSizeHint() int {
+	const valueBytes, entryBytes, siblingBytes = 32, 40, 96
 	bytes := valueBytes + entryBytes*len(v.History)
 	for i := range v.Record {
 		bytes += siblingBytes + len(v.Record[i].Value.Data)

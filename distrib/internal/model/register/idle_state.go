@@ -16,7 +16,7 @@ import (
 //	group = epoch ‖ floor ‖ n ‖ (node ‖ configs:1)..
 //	floor = epoch ‖ time ‖ version ‖ absent ‖ minimum ‖ partial
 func (p *Proposer) AppendIdleState(dst []byte) []byte {
-	dst = slices.Grow(dst, headerBytes+p.base.encodedSize())
+	dst = slices.Grow(dst, headerBytes+p.base.encodedSizeHint())
 	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.times.Last))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(p.times.Undecided))
 	f := &p.group.Floor

@@ -64,7 +64,7 @@ func AppendDecisions(dst []byte, list []Decision) []byte {
 	for i := range list {
 		size += headerBytes + len(list[i].Key)
 		if len(list[i].Value.Record) > 0 {
-			size += list[i].Value.encodedSize()
+			size += list[i].Value.encodedSizeHint()
 		}
 	}
 	dst = binary.AppendUvarint(append(slices.Grow(dst, size), wireVersion), uint64(len(list)))

@@ -165,7 +165,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	o.token, o.began = ring.TokenOf(key), c.Clock.Now()
-	if from != fromPeer {
+	if from != fromPeer { // the transport has already copied a forwarded value
 		o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps the value
 	}
 	// A caller's ID keeps the caller's Since. With a new one, a delayed attempt could be applied
