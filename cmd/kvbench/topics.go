@@ -169,7 +169,7 @@ times the mission's load.
   healthy            quorum operations, 30 s after the keys were written
   gets               only gets
   flush              the first window of 3 s in which a node completes a flush
-  killed             the last node is killed, and starts after a third of the step
+  killed             the last node is killed, and restarts after a third of the step
   paused             it is paused for 150 of every 200 ms
   restarted          it shuts down cleanly and starts again
   rebuilt            it starts with an empty disk
@@ -193,7 +193,8 @@ The steps with the suffix -3x have no targets. Those of the others are:
 After the last fault, kvbench reads every key. A lost write or a stale get fails the
 run. The chart in mission.svg shows the p99 in each second of the first round.
 
---phases selects steps. With --rate, each runs once at that rate. --start, --memory,
+--phases selects steps by their names without the suffix. With --rate, each runs once
+at that rate, so --rate 1000 measures only the mission's load. --start, --memory,
 --keys, --value-size, --duration and --sync change the setup. The systems in --peer
 run healthy, killed, paused and restarted.
 
@@ -286,13 +287,21 @@ kvbench can check every get.
   cas retries       compare-and-swap attempts that lost to another client
   longest gap, median gap
                     the longest time without a success, for the worst and the median
-                    client; in a scenario this is mostly idle time
+                    client; at a fixed rate this is mostly idle time
   keys lost         keys that lost an acknowledged write, which fails the run
   successful        the share of the requests that succeeded within 5 s, including the
                     client's retries
 
 CPU time is reported per successful operation. It determines throughput if servers
 and clients share cores. It rises at lower load, because batches are smaller.
+
+The table Costs is per successful operation too. It includes the servers' background
+work, which dominates at low rates.
+
+  disk reads/op     reads of the whole device, including those of other programs
+  fsyncs/op         fsyncs of the servers' WALs
+  peer messages/op  requests between the servers, without their replies
+  heap bytes/op     bytes that all servers together have allocated on the Go heap
 
 The machine's p99 is how late kvbench's main process woke from short sleeps during
 the step. The servers and the clients run in other processes.

@@ -45,7 +45,7 @@ func fairness(cfg Config) ([]perfreport.Condition, error) {
 	rows := []perfreport.Condition{
 		{Name: "version", Values: map[string]string{loadgen.Etcd: etcdVersion, loadgen.NATS: natsVersion, loadgen.Redis: redis}},
 		{Name: "servers", Values: map[string]string{
-			loadgen.Cambium: servers + ", 3 copies of each key",
+			loadgen.Cambium: servers + ", with up to 3 copies of each key",
 			loadgen.NATS:    fmt.Sprintf("%d, one bucket with 3 replicas", cfg.Nodes),
 			loadgen.Etcd:    fmt.Sprintf("%d members", cfg.Nodes),
 			loadgen.Redis:   fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1),

@@ -119,6 +119,6 @@ func (r *report) printCosts(t *perfreport.Text) {
 		g.Row(step, engine, cell(diskReads, "%.2f"), cell(fsyncs, "%.2f"), cell(peerMessages, "%.2f"), cell(heapBytes, "%.0f"))
 	})
 	if known {
-		t.Table("Costs", "medians for all servers: reads of the whole device, fsyncs of WALs, peer requests without their replies, and allocations", g)
+		t.Table("Costs", "medians of the rounds; totals of all servers, including their background work", g)
 	}
 }
