@@ -24,21 +24,14 @@ func TestLargestTransactions(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			kv := newEngineCluster(t, nodes).namespaceClient("")
-			size := distrib.MaxTxnBytes
-			if nodes > 1 {
-				// Only the race detector runs this test in short mode. It slows the replication of
-				// large values so much that replica requests time out.
-				size = testenv.Size(size/16, size)
-			}
 			for _, keys := range []int{distrib.MaxTxnKeys, 2} {
-				testLargeTransaction(t, kv, keys, size)
+				testLargestTransaction(t, kv, keys)
 			}
 		})
 	}
 }
 
-// testLargeTransaction writes size bytes to n keys. At the limit, it then adds one byte.
-func testLargeTransaction(t *testing.T, kv *client.Client, n, size int) {
+func testLargestTransaction(t *testing.T, kv *client.Client, n int) {
 	ctx := t.Context()
 	keys, reads := make([][]byte, n), make([]client.TxnItem, n)
 	for i := range keys {
@@ -46,7 +39,7 @@ func testLargeTransaction(t *testing.T, kv *client.Client, n, size int) {
 		reads[i].Key = keys[i]
 	}
 	valueOf := func(key, round int) []byte {
-		return bytes.Repeat([]byte{byte(key), byte(round)}, size/n/2)
+		return bytes.Repeat([]byte{byte(key), byte(round)}, distrib.MaxTxnBytes/n/2)
 	}
 	for round := range 3 {
 		require.NoError(t, kv.UpdateMany(ctx, keys, func(items []*client.Item) (writes []client.TxnWrite, _ error) {
@@ -57,9 +50,6 @@ func testLargeTransaction(t *testing.T, kv *client.Client, n, size int) {
 			}
 			return writes, nil
 		}, client.TxnOptions{}), "%d keys, round %d", n, round)
-	}
-	if size < distrib.MaxTxnBytes {
-		return
 	}
 
 	_, err := kv.Put(ctx, keys[0], append(valueOf(0, 0), 1), client.PutOptions{Level: client.Level{Consistency: client.Linearizable}})
