@@ -15,8 +15,8 @@ import (
 const (
 	// SweepInterval is the time between two calls of Sweep.
 	SweepInterval = 5 * time.Second
-	// maxPatience limits leftover.patience, so that an abandoned intent is gone within a minute.
-	maxPatience = 20 * time.Second
+	// maxSweepDelay limits leftover.sweepDelay, so that abandoned intents end within a minute.
+	maxSweepDelay = 20 * time.Second
 	// pushTimeout limits the work to end the intents of one attempt.
 	pushTimeout = 5 * time.Second
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
@@ -83,19 +83,19 @@ type leftover struct {
 	tries  int              // the number of sweeps that have tried to end it
 }
 
-// patience returns how long sweeps leave the attempt alone after they have found it. That is the
-// age that the transaction had when it stored the intent. Sweeps would otherwise abort every
-// attempt of a slow transaction.
-func (l *leftover) patience() time.Duration {
+// sweepDelay returns how long Sweep skips the attempt after it has first found it. That is the age
+// that the transaction had when it stored the intent. Sweep would otherwise abort every attempt of
+// a slow transaction.
+func (l *leftover) sweepDelay() time.Duration {
 	if l.intent == nil {
 		return 0
 	}
 	age := time.UnixMilli(l.intent.Time.Millis()).Sub(time.Unix(0, int64(l.intent.Priority)))
-	return min(age, maxPatience)
+	return min(age, maxSweepDelay)
 }
 
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever
-// touch their keys. An attempt of an old transaction gets up to maxPatience. scan is
+// touch their keys. It skips an attempt of an old transaction for up to maxSweepDelay. scan is
 // replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
 	now := c.opts.Linear.Clock.Now()
@@ -120,7 +120,7 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	c.swept = found
 	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
 	for _, l := range old {
-		if now.Sub(l.since) < l.patience() {
+		if now.Sub(l.since) < l.sweepDelay() {
 			continue
 		}
 		l.tries++
