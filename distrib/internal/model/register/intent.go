@@ -33,6 +33,11 @@ type Intent struct {
 	KeyVersion uint64
 }
 
+// Age returns the age that the transaction had when the register stored the intent.
+func (i *Intent) Age() time.Duration {
+	return time.UnixMilli(i.Time.Millis()).Sub(time.Unix(0, int64(i.Priority)))
+}
+
 // TxnStep holds the arguments that only Intend, Resolve and Release have.
 type TxnStep struct {
 	// Intent is the intent to store. Resolve and Release use only its Attempt.

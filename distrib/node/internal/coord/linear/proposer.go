@@ -426,7 +426,7 @@ func (kp *keyProposer) onTimer() {
 	if !kp.turn.until.IsZero() && !now.Before(kp.turn.until) {
 		kp.enqueue(&w, kp.c.opts.HLC.Tick(), kp.turn.end()...)
 	}
-	w.push = kp.waiting.onTimer(now)
+	w.push = kp.takeDueIntent(now)
 	if !kp.holdback.until.IsZero() && !now.Before(kp.holdback.until) {
 		w.completions = append(w.completions, kp.holdback.onTimer(now, kp.ops)...)
 	}

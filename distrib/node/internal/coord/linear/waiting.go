@@ -29,15 +29,19 @@ import (
 //     intents that a dead node has queued would otherwise hold the key one after another.
 //  6. A transaction that has kept the key precedes all others with its next attempt, which relies
 //     on an unchanged key. That happens at most maxHandovers times in a row.
+//  7. A retry or hedge may be waiting for its own transaction. If only such requests wait, they
+//     give an older holder twice its age, as long as its coordinator responds. The requests of a
+//     slow transaction would otherwise abort each other forever.
 //
 // An operation on one key thus waits for only one transaction, and every transaction eventually
 // becomes the oldest. Times affect only progress, because it is always safe to push an attempt.
 type waiting struct {
-	ops       []completion
-	intent    *register.Intent // as of the latest verdict; nil once it has been pushed
-	pushAt    time.Time        // when to push intent; zero once that has begun
-	pushing   int              // the calls of Options.Push in flight
-	handovers int              // consecutive uses of step 6
+	ops           []completion
+	intent        *register.Intent // as of the latest verdict; nil once it has been pushed
+	pushAt        time.Time        // when to push intent; zero once that has begun
+	retriesPushAt time.Time        // when step 7 ends
+	pushing       int              // the calls of Options.Push in flight
+	handovers     int              // consecutive uses of step 6
 }
 
 const maxHandovers = 8
@@ -48,6 +52,7 @@ func (kp *keyProposer) wait(stamp distrib.Timestamp, end completion) {
 	if q.intent == nil || intent.Attempt != q.intent.Attempt {
 		age := time.Duration(max(stamp.Millis()-intent.Time.Millis(), 0)) * time.Millisecond
 		q.intent, q.pushAt = intent, now.Add(intent.Grace-age)
+		q.retriesPushAt = now.Add(2*intent.Age() - age)
 	}
 	isOlder := end.op.Kind == register.Intend && end.priority() <= intent.Priority && !end.isAbandoned()
 	if !q.pushAt.IsZero() && (isOlder || kp.c.isUnresponsive(intent.Coordinator)) {
@@ -75,7 +80,7 @@ func (o *linearizableOp) priority() uint64 {
 
 func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.pushing > 0 }
 
-// due returns when onTimer has work to do, or zero.
+// due returns when takeDueIntent has work to do, or zero.
 func (q *waiting) due() time.Time {
 	if len(q.ops) == 0 {
 		return time.Time{}
@@ -83,14 +88,25 @@ func (q *waiting) due() time.Time {
 	return q.pushAt
 }
 
-// onTimer returns the intent that the caller must push now, or nil.
-func (q *waiting) onTimer(now time.Time) *register.Intent {
+// takeDueIntent returns the intent that the caller must push now, or nil.
+func (kp *keyProposer) takeDueIntent(now time.Time) *register.Intent {
+	q := &kp.waiting
 	if due := q.due(); due.IsZero() || now.Before(due) {
+		return nil
+	}
+	holder := q.intent.Coordinator
+	if now.Before(q.retriesPushAt) && q.hasOnlyYoungerRetries() && !kp.c.isUnresponsive(holder) {
+		kp.c.ping(holder)
+		q.pushAt = now.Add(kp.c.pingInterval(holder))
 		return nil
 	}
 	q.pushAt = time.Time{}
 	q.pushing++
 	return q.intent
+}
+
+func (q *waiting) hasOnlyYoungerRetries() bool {
+	return !slices.ContainsFunc(q.ops, func(c completion) bool { return c.priority() <= q.intent.Priority || !c.op.Retried })
 }
 
 // awaits reports whether o is the holder's Resolve or Release. The end of another attempt must not

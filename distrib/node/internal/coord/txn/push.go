@@ -90,8 +90,7 @@ func (l *leftover) sweepDelay() time.Duration {
 	if l.intent == nil {
 		return 0
 	}
-	age := time.UnixMilli(l.intent.Time.Millis()).Sub(time.Unix(0, int64(l.intent.Priority)))
-	return min(age, maxSweepDelay)
+	return min(l.intent.Age(), maxSweepDelay)
 }
 
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever

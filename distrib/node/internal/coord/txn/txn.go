@@ -123,6 +123,8 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 	request := q.Request
 	request.Decide = limitWrites(q.Decide)
 	switch {
+	case q.Turn != 0 && q.Retried: // other requests of this transaction have the same turn
+		return c.runAttempts(x, &request, q.Turn+1+c.opts.Linear.Self%1000)
 	case q.Turn != 0:
 		return c.runAttempts(x, &request, q.Turn)
 	case !q.IsReadOnly():

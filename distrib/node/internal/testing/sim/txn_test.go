@@ -10,8 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -140,6 +142,61 @@ func TestSlowTransactionCommits(t *testing.T) {
 	p.after(0, func() { scheduler{p}.Go(func() { _, err = p.Txn.Run(ctx, q) }) })
 	s.run(s.now + time.Minute + time.Second)
 	require.NoError(t, err)
+}
+
+// A client hedges a transaction whose attempts take longer than any grace period. The copies must
+// not keep aborting each other.
+func TestHedgedSlowTransactionCommits(t *testing.T) {
+	const attemptTime = 3 * time.Second
+	for variant := range 4 {
+		hasTurn, isFirstLost := variant&1 != 0, variant&2 != 0
+		s := newTxnScript(t, 2)
+		began := s.nodes[0].process.monotonic()
+		var results []txn.Result
+		for i, n := range s.nodes[:3] {
+			sc := scheduler{n.process}
+			ctx, cancel := sc.WithTimeout(context.Background(), 6*attemptTime)
+			defer cancel()
+			q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}, {Stored: s.keys[1], MayWrite: true}}}
+			q.ID, q.Since, q.Retried = distrib.OpID{1}, distrib.TimestampOf(began), i > 0 || isFirstLost
+			if hasTurn {
+				q.Turn = uint64(began.UnixNano())
+			}
+			q.Decide = func([]protocol.Read) ([]protocol.Write, error) {
+				return []protocol.Write{{Key: 0}, {Key: 1}}, sched.Sleep(ctx, sc, attemptTime)
+			}
+			n.process.after(time.Duration(i)*300*time.Millisecond, func() {
+				sc.Go(func() {
+					if r, err := n.process.Txn.Run(ctx, q); assert.NoError(t, err, "variant %d, copy %d", variant, i) {
+						results = append(results, r)
+					}
+				})
+			})
+		}
+		s.run(s.now + 7*attemptTime)
+		require.Len(t, results, 3)
+		require.Len(t, slices.DeleteFunc(results, func(r txn.Result) bool { return r.AlreadyApplied }), 1)
+		s.killAll()
+	}
+}
+
+// A retry gives an old transaction more time only while its coordinator responds.
+func TestRetryOutlivesFrozenCoordinator(t *testing.T) {
+	s := newTxnScript(t, 1)
+	proposer, coordinator := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
+	holder := txnRequest("", s.keys...)
+	holder.GetTxn().Turn, holder.GetTxn().KeepKeys = 1, true
+	s.call(coordinator, holder)
+	retry := txnRequest("v", s.keys...)
+	retry.GetTxn().Retried, retry.GetTxn().OpId = true, []byte("0123456789abcdef")
+	retry.GetTxn().Since = uint64(distrib.TimestampOf(proposer.process.monotonic()))
+	var response *api.SessionResponse
+	s.startWithTimeout(proposer, retry, time.Minute, func(r *api.SessionResponse) { response = r })
+	s.run(s.now + 3*time.Second)
+	require.Nil(t, response)
+	s.pauseNode(coordinator, time.Hour)
+	s.run(s.now + 3*time.Second)
+	require.NotNil(t, response.GetTxn())
 }
 
 // TestContendedKeys runs transactions in a cycle of keys, so that they would deadlock, beside
