@@ -108,6 +108,10 @@ acceptance-tests: test-tools
 	@.ci/tools deploy
 	CAMBIUM_ACCEPTANCE=1 $(TEST) ./distrib/node/internal/testing/runbook $(SLOWEST) work
 
+# By default the detector remaps the shadow memory of every large allocation, which slows the tests
+# of large values.
+acceptance-race: export GORACE ?= clear_shadow_mmap_threshold=1073741824
+
 .PHONY: acceptance-race
 acceptance-race:
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "the race detector needs cgo and a C compiler" >&2; exit 1; fi

@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/internal/base/invariants"
 	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
@@ -23,7 +24,14 @@ func TestLargestTransactions(t *testing.T) {
 	testenv.Slow(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			kv := newEngineCluster(t, nodes).namespaceClient("")
+			c := &testCluster{adjust: func(o *Config) {
+				o.hooks.openStore = nil
+				if invariants.Enabled { // the race detector slows large writes beyond the default timeout
+					o.hooks.replicaTimeout = time.Minute
+				}
+			}}
+			c.init(t, nodes)
+			kv := c.namespaceClient("")
 			for _, keys := range []int{distrib.MaxTxnKeys, 2} {
 				testLargestTransaction(t, kv, keys)
 			}
