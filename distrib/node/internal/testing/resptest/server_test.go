@@ -91,7 +91,7 @@ func TestServer(t *testing.T) {
 		"scan": testScan, "concurrent updates": testConcurrentUpdates, "pipeline": testPipeline, "bad requests": testBadRequests,
 		"other clients": testOtherClients, "refused selection": testRefusedSelection, "databases": testDatabases, "large values": testLargeValues,
 		"collections": testCollections, "undeclared keys": testUndeclaredKeys, "watch of several keys": testWatchOfSeveralKeys,
-		"concurrent keys": testConcurrentKeys, "keys from data": testKeysFromData, "simultaneous expiry": testSimultaneousExpiry,
+		"concurrent keys": testConcurrentKeys, "simultaneous expiry": testSimultaneousExpiry,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := connect(t, redis.Options{Addr: n.RESPAddr()})

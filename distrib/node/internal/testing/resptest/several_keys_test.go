@@ -6,9 +6,12 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,17 +89,30 @@ func numbered(name string, count int, pattern string) (line string) {
 	return name + line
 }
 
+// sumOfMetric adds the values of the series that match a pattern. At least one must match.
+func sumOfMetric(t *testing.T, n *node.Node, pattern string) (sum int) {
+	t.Helper()
+	r, err := http.Get("http://" + n.MetricsAddr() + "/metrics")
+	require.NoError(t, err)
+	defer r.Body.Close()
+	page, err := io.ReadAll(r.Body)
+	require.NoError(t, err)
+	series := regexp.MustCompile(`(?m)^`+pattern+` (\d+)$`).FindAllSubmatch(page, -1)
+	require.NotEmpty(t, series, pattern)
+	for _, match := range series {
+		value, err := strconv.Atoi(string(match[1]))
+		require.NoError(t, err)
+		sum += value
+	}
+	return sum
+}
+
 func TestLimitsOfSeveralKeys(t *testing.T) {
 	n := startNode(t, node.Config{Metrics: "127.0.0.1:0"})
 	s := connect(t, redis.Options{Addr: n.RESPAddr()})
 	expectFallbacks := func(count int) {
 		t.Helper()
-		r, err := http.Get("http://" + n.MetricsAddr() + "/metrics")
-		require.NoError(t, err)
-		defer r.Body.Close()
-		page, err := io.ReadAll(r.Body)
-		require.NoError(t, err)
-		require.Contains(t, string(page), fmt.Sprintf("\ncambium_redis_non_atomic_commands_total %d\n", count))
+		require.Equal(t, count, sumOfMetric(t, n, "cambium_redis_non_atomic_commands_total"))
 	}
 	const most = distrib.MaxTxnKeys
 	s.expect(numbered("mset", most, "k# 1 k# 2"), "OK", numbered("exists", most, "k# k#"), "512", numbered("del", most, "k#"), "256")
@@ -213,21 +229,37 @@ func testConcurrentKeys(t *testing.T, n *node.Node, s session) {
 	s.expect("mget from to", `\[0 100\]`)
 }
 
-// testKeysFromData runs scripts whose undeclared keys change with every run.
-func testKeysFromData(t *testing.T, n *node.Node, s session) {
+// TestKeysFromData runs scripts whose undeclared keys change with every run. They must take turns,
+// instead of invalidating each other's keys.
+func TestKeysFromData(t *testing.T) {
+	n := startNode(t, node.Config{Metrics: "127.0.0.1:0"})
+	s := connect(t, redis.Options{Addr: n.RESPAddr()})
 	const clients, rounds = 32, 4
+	const commandTime = 2 * time.Second // after which the node starts no write for a command
 	const addJob = "local id = redis.call('incr', KEYS[1]) redis.call('hset', 'job:' .. id, 'a', 1) redis.call('set', 'log:' .. id, 1) return id"
 	var all sync.WaitGroup
+	var timeouts atomic.Int64
 	for range clients {
 		c := connect(t, redis.Options{Addr: n.RESPAddr()})
 		all.Go(func() {
-			for range rounds {
-				assert.Regexp(t, `^\d+$`, c.do("eval", addJob, 1, "id"))
+			for done := 0; done < rounds; {
+				began := time.Now()
+				reply := c.do("eval", addJob, 1, "id")
+				// On a busy machine, the queue of clients can outlast the timeout of a command.
+				if strings.HasPrefix(reply, "TRYAGAIN") && time.Since(began) >= commandTime {
+					timeouts.Add(1)
+					continue
+				}
+				assert.Regexp(t, `^\d+$`, reply)
+				done++
 			}
 		})
 	}
 	all.Wait()
 	s.expect("get id", fmt.Sprint(clients*rounds), "dbsize", fmt.Sprint(1+2*clients*rounds))
+	// A script needs three or four transactions in its turn. Without turns it needs about 30.
+	transactions := sumOfMetric(t, n, `cambium_operation_duration_seconds_count\{.*"txn".*`)
+	require.Less(t, transactions, 6*(clients*rounds+int(timeouts.Load())))
 	// The loop takes longer than the millisecond by which the time advances.
 	require.Regexp(t, "^TRYAGAIN", s.do("eval", "for i = 1, 1e6 do end local t = redis.call('time') redis.call('set', t[1] .. t[2], 1)", 0))
 }
