@@ -55,7 +55,7 @@ const (
 	Accept
 	// Query asks the acceptor to report its accepted value, without a promise.
 	Query
-	// Ping asks only for a reply, which has no content. It does not refer to a key.
+	// Ping asks only for a reply, which is normally empty. It does not refer to a key.
 	Ping
 )
 
@@ -87,6 +87,9 @@ type Request struct {
 	Intends, Resolves bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
+	// Priority, if not zero, makes a Ping ask whether the node is running an attempt with that
+	// Intent.Priority. If it is, the reply has one byte.
+	Priority uint64
 }
 
 // Reply is an acceptor's response to a Request. It must not be sent until the state that it reports

@@ -81,8 +81,6 @@ type Operation struct {
 	//
 	// For a Resolve or a Release, it means that an earlier round has failed. No later operation
 	// then joins its round, because a full disk refuses a round with a new intent.
-	//
-	// For an Intend, it means that the key's holder may be another request of the same transaction.
 	Retried bool
 	// NoEventualWrites means that the key's namespace allows only linearizable writes. The proposer
 	// then need not ask the replicas for unmerged writes.

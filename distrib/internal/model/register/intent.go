@@ -24,8 +24,8 @@ type Intent struct {
 	Coordinator uint64
 	// Priority is when the transaction began, in Unix nanoseconds. Earlier ones go first.
 	Priority uint64
-	// Grace is how long other operations wait before they abort the attempt. It is stored in whole
-	// milliseconds.
+	// Grace is how long other operations wait before they abort the attempt. Younger transactions
+	// may wait longer. It is stored in whole milliseconds.
 	Grace time.Duration
 
 	// The register sets these to the time and to the key's version when it stores the intent.
@@ -33,8 +33,8 @@ type Intent struct {
 	KeyVersion uint64
 }
 
-// Age returns the age that the transaction had when the register stored the intent.
-func (i *Intent) Age() time.Duration {
+// TxnAge returns the age that the transaction had when the register stored the intent.
+func (i *Intent) TxnAge() time.Duration {
 	return time.UnixMilli(i.Time.Millis()).Sub(time.Unix(0, int64(i.Priority)))
 }
 

@@ -115,7 +115,6 @@ func (s *Slot) learnVersion(r Registers, attempt distrib.OpID) error {
 func (q *Request) intends(intent register.Intent) []Step {
 	return q.each(func(k Key) register.Operation {
 		op := register.Operation{Kind: register.Intend, Txn: &register.TxnStep{Intent: intent}, NoEventualWrites: q.NoEventualWrites}
-		op.Retried = q.Retried
 		if k.MayWrite {
 			op.Txn.ID, op.Since, op.Checksum = q.ID, q.Since, q.Checksum
 		} else if mutants.Enabled(mutants.HoldOnlyWrittenKeys) {

@@ -84,6 +84,7 @@ type actions struct {
 	forwardTo    uint64
 	unresponsive []uint64         // nodes whose replies timed out
 	push         *register.Intent // the intent to push, or nil
+	confirm      *register.Intent // the intent whose coordinator to ask, or nil
 	// notifyInline is set if the goroutine is delivering a peer's reply, so it may run the callers'
 	// callbacks itself. Any other goroutine may be one of those callers.
 	notifyInline bool
@@ -369,6 +370,9 @@ func (kp *keyProposer) run(w *actions) {
 		o.forwardWithdrawn(w.forwardTo)
 	}
 	c.ReportUnresponsive(w.unresponsive)
+	if w.confirm != nil {
+		kp.confirm(w.confirm)
+	}
 	if intent := w.push; intent != nil {
 		c.opts.Push(kp.key, intent, func(err error) { kp.onPushed(intent, err) })
 	}
@@ -426,7 +430,7 @@ func (kp *keyProposer) onTimer() {
 	if !kp.turn.until.IsZero() && !now.Before(kp.turn.until) {
 		kp.enqueue(&w, kp.c.opts.HLC.Tick(), kp.turn.end()...)
 	}
-	w.push = kp.takeDueIntent(now)
+	kp.pushIfDue(&w, now)
 	if !kp.holdback.until.IsZero() && !now.Before(kp.holdback.until) {
 		w.completions = append(w.completions, kp.holdback.onTimer(now, kp.ops)...)
 	}

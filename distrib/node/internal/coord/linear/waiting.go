@@ -29,19 +29,19 @@ import (
 //     intents that a dead node has queued would otherwise hold the key one after another.
 //  6. A transaction that has kept the key precedes all others with its next attempt, which relies
 //     on an unchanged key. That happens at most maxHandovers times in a row.
-//  7. A retry or hedge may be waiting for its own transaction. If only such requests wait, they
-//     give an older holder twice its age, as long as its coordinator responds. The requests of a
-//     slow transaction would otherwise abort each other forever.
+//  7. If only younger transactions wait, they extend the grace period while the coordinator
+//     confirms that the attempt is running (extension.go). The intent then lasts up to twice
+//     its TxnAge. A slow transaction and its own hedge would otherwise abort each other forever.
 //
 // An operation on one key thus waits for only one transaction, and every transaction eventually
 // becomes the oldest. Times affect only progress, because it is always safe to push an attempt.
 type waiting struct {
-	ops           []completion
-	intent        *register.Intent // as of the latest verdict; nil once it has been pushed
-	pushAt        time.Time        // when to push intent; zero once that has begun
-	retriesPushAt time.Time        // when step 7 ends
-	pushing       int              // the calls of Options.Push in flight
-	handovers     int              // consecutive uses of step 6
+	ops       []completion
+	intent    *register.Intent // as of the latest verdict; nil once it has been pushed
+	pushAt    time.Time        // when to push intent; zero once that has begun
+	extension extension        // postpones pushAt; see step 7
+	inFlight  int              // the calls of Options.Push and of confirm in flight
+	handovers int              // consecutive uses of step 6
 }
 
 const maxHandovers = 8
@@ -50,13 +50,13 @@ const maxHandovers = 8
 func (kp *keyProposer) wait(stamp distrib.Timestamp, end completion) {
 	q, intent, now := &kp.waiting, end.result.Intent, kp.c.Clock.Now()
 	if q.intent == nil || intent.Attempt != q.intent.Attempt {
-		age := time.Duration(max(stamp.Millis()-intent.Time.Millis(), 0)) * time.Millisecond
-		q.intent, q.pushAt = intent, now.Add(intent.Grace-age)
-		q.retriesPushAt = now.Add(2*intent.Age() - age)
+		heldFor := time.Duration(max(stamp.Millis()-intent.Time.Millis(), 0)) * time.Millisecond
+		q.intent, q.pushAt = intent, now.Add(intent.Grace-heldFor)
+		q.extension = extension{limit: now.Add(2*intent.TxnAge() - heldFor)}
 	}
 	isOlder := end.op.Kind == register.Intend && end.priority() <= intent.Priority && !end.isAbandoned()
 	if !q.pushAt.IsZero() && (isOlder || kp.c.isUnresponsive(intent.Coordinator)) {
-		q.pushAt = now
+		q.pushAt, q.extension = now, extension{}
 	}
 	q.ops = append(q.ops, end)
 }
@@ -78,35 +78,31 @@ func (o *linearizableOp) priority() uint64 {
 	return 0
 }
 
-func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.pushing > 0 }
+func (q *waiting) isActive() bool { return len(q.ops) > 0 || q.inFlight > 0 }
 
-// due returns when takeDueIntent has work to do, or zero.
+// due returns when pushIfDue has work to do, or zero.
 func (q *waiting) due() time.Time {
-	if len(q.ops) == 0 {
+	if len(q.ops) == 0 || q.pushAt.IsZero() {
 		return time.Time{}
+	}
+	if !q.extension.until.IsZero() && q.hasOnlyYoungerTransactions() {
+		return q.extension.until
 	}
 	return q.pushAt
 }
 
-// takeDueIntent returns the intent that the caller must push now, or nil.
-func (kp *keyProposer) takeDueIntent(now time.Time) *register.Intent {
+// pushIfDue performs step 3 or step 7 once the grace period has ended.
+func (kp *keyProposer) pushIfDue(w *actions, now time.Time) {
 	q := &kp.waiting
 	if due := q.due(); due.IsZero() || now.Before(due) {
-		return nil
+		return
 	}
-	holder := q.intent.Coordinator
-	if now.Before(q.retriesPushAt) && q.hasOnlyYoungerRetries() && !kp.c.isUnresponsive(holder) {
-		kp.c.ping(holder)
-		q.pushAt = now.Add(kp.c.pingInterval(holder))
-		return nil
+	if kp.extend(w, now) {
+		return
 	}
 	q.pushAt = time.Time{}
-	q.pushing++
-	return q.intent
-}
-
-func (q *waiting) hasOnlyYoungerRetries() bool {
-	return !slices.ContainsFunc(q.ops, func(c completion) bool { return c.priority() <= q.intent.Priority || !c.op.Retried })
+	q.inFlight++
+	w.push = q.intent
 }
 
 // awaits reports whether o is the holder's Resolve or Release. The end of another attempt must not
@@ -201,7 +197,7 @@ func (kp *keyProposer) onPushed(intent *register.Intent, err error) {
 	var w actions
 	kp.mu.Lock()
 	q := &kp.waiting
-	q.pushing--
+	q.inFlight--
 	if q.intent != nil && q.intent.Attempt == intent.Attempt {
 		q.intent = nil
 		if err != nil {

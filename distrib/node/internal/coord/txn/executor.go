@@ -134,9 +134,7 @@ func (b *batch) run(indexes []int) {
 		case started < len(indexes) && started-finished < maxParallelSteps:
 			i := indexes[started]
 			op, earlier := &b.steps[i].Op, &b.replies[i]
-			if op.Kind != register.Intend { // its flag describes the whole request
-				op.Retried = (earlier.Outcome == register.Unknown && op.ID != distrib.OpID{}) || (earlier.Err != nil && op.EndsIntent())
-			}
+			op.Retried = (earlier.Outcome == register.Unknown && op.ID != distrib.OpID{}) || (earlier.Err != nil && op.EndsIntent())
 			cancels = append(cancels, lin.StartOperate(b.ctx, b.steps[i].Key, *op, func(r *linear.Result, err error) {
 				results <- ended{i, r, err}
 				sched.Notify(wake)

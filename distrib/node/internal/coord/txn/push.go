@@ -90,7 +90,7 @@ func (l *leftover) sweepDelay() time.Duration {
 	if l.intent == nil {
 		return 0
 	}
-	return min(l.intent.Age(), maxSweepDelay)
+	return min(l.intent.TxnAge(), maxSweepDelay)
 }
 
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever

@@ -27,8 +27,8 @@ import (
 const (
 	// snapshotAttempts is how often a read-only transaction tries to do without intents.
 	snapshotAttempts = 2
-	// The grace period of an attempt lies within these bounds. The upper one limits the time for
-	// which a dead coordinator blocks a key.
+	// The grace period of an attempt lies within these bounds. The upper one must let a key
+	// recover from a dead coordinator within three seconds.
 	minGrace, maxGrace = 100 * time.Millisecond, 1500 * time.Millisecond
 	// It is at least graceWrites times the p99 write latency, and twice the transaction's age.
 	graceWrites = 6
@@ -59,10 +59,11 @@ type Coordinator struct {
 	clock *hlc.Clock // the timestamps of values
 	slots slotPool
 
+	running runningSet
 	pushing pushTable
 	swept   map[distrib.OpID]*leftover // the attempts that the previous call of Sweep has found
 
-	begun             atomic.Uint64 // see newPriority
+	begun             atomic.Uint64 // see newTieBreaker
 	conflicts, pushes atomic.Int64
 }
 
@@ -120,18 +121,16 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 	}
 	x := c.newExecutor(ctx)
 	x.reserve = q.Reserve
-	request := q.Request
+	request := *q
 	request.Decide = limitWrites(q.Decide)
 	switch {
-	case q.Turn != 0 && q.Retried: // other requests of this transaction have the same turn
-		return c.runAttempts(x, &request, q.Turn+1+c.opts.Linear.Self%1000)
 	case q.Turn != 0:
 		return c.runAttempts(x, &request, q.Turn)
 	case !q.IsReadOnly():
 		return c.runAttempts(x, &request, c.newPriority(began.Earliest))
 	}
 	for n := 1; ; n++ {
-		if r, err := protocol.Snapshot(x.execute, &request); !errors.Is(err, protocol.ErrConflict) || ctx.Err() != nil {
+		if r, err := protocol.Snapshot(x.execute, &request.Request); !errors.Is(err, protocol.ErrConflict) || ctx.Err() != nil {
 			return Result{Result: r}, err
 		}
 		c.conflicts.Add(1)
@@ -146,14 +145,19 @@ func (c *Coordinator) Run(ctx context.Context, q *Request) (Result, error) {
 }
 
 // newPriority returns began in Unix nanoseconds, with the digits below one millisecond replaced by
-// a counter and the node's ID. That breaks ties, because transactions with equal priorities would
-// keep aborting each other.
+// a tie-breaker.
 func (c *Coordinator) newPriority(began time.Time) uint64 {
-	return uint64(began.Truncate(time.Millisecond).UnixNano()) + c.begun.Add(1)%1000*1000 + c.opts.Linear.Self%1000
+	return uint64(began.Truncate(time.Millisecond).UnixNano()) + c.newTieBreaker()
+}
+
+// newTieBreaker returns a number below one million, made of a counter and the node's ID.
+// Transactions with equal priorities would keep aborting each other.
+func (c *Coordinator) newTieBreaker() uint64 {
+	return c.begun.Add(1)%1000*1000 + c.opts.Linear.Self%1000
 }
 
 // runAttempts runs attempts with intents, for a transaction with the given priority.
-func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, priority uint64) (Result, error) {
+func (c *Coordinator) runAttempts(x *executor, q *Request, priority uint64) (Result, error) {
 	lin, start := c.opts.Linear, time.Unix(0, int64(priority))
 	for {
 		now, err := c.opts.Time.Now()
@@ -167,7 +171,9 @@ func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, priority uin
 			Tick: func() distrib.Timestamp { return c.clock.Tick() },
 		}
 		s := c.slots.take(len(c.opts.Topology().Members))
-		r, err := protocol.Try(x.execute, q, &s.Slot, attempt)
+		c.running.add(priority, 1)
+		r, err := protocol.Try(x.execute, &q.Request, &s.Slot, attempt)
+		c.running.add(priority, -1)
 		c.slots.put(s)
 		switch {
 		case r.KeptKeys:
@@ -176,6 +182,11 @@ func (c *Coordinator) runAttempts(x *executor, q *protocol.Request, priority uin
 			return Result{Result: r}, err
 		}
 		c.conflicts.Add(1)
+		// The first attempt of a retry takes over the keys of its turn. The conflict may have been
+		// with another request of this transaction, which has the same turn.
+		if q.Retried && priority == q.Turn {
+			priority += 1 + c.newTieBreaker()
+		}
 	}
 }
 

@@ -40,6 +40,8 @@ type Handler struct {
 	Node      Node
 	Placement Placement
 	Repairer  Repairer // optional if no peer salvages keys or delegates repairs
+	// IsRunning answers register.Request.Priority. It is optional if the node has no transactions.
+	IsRunning func(priority uint64) bool
 
 	replicaReads atomic.Int64
 }
@@ -215,6 +217,9 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if q.Kind == register.Ping {
+		if q.Priority != 0 && h.IsRunning != nil && h.IsRunning(q.Priority) {
+			return []byte{1}, true, nil
+		}
 		return nil, true, nil
 	}
 	// A ballot's time is only an order, so the acceptor handles even one that is too far ahead to

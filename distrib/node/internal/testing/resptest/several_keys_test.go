@@ -247,7 +247,9 @@ func TestKeysFromData(t *testing.T) {
 				reply := c.do("eval", addJob, 1, "id")
 				// On a busy machine, the queue of clients can outlast the timeout of a command.
 				if strings.HasPrefix(reply, "TRYAGAIN") && time.Since(began) >= commandTime {
-					timeouts.Add(1)
+					if !assert.Less(t, timeouts.Add(1), int64(10*clients*rounds), "the scripts make no progress") {
+						return
+					}
 					continue
 				}
 				assert.Regexp(t, `^\d+$`, reply)

@@ -86,8 +86,10 @@ func TestDeadCoordinator(t *testing.T) {
 			coordinator, other := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
 			s.call(coordinator, txnRequest("old", s.keys...))
 			q := txnRequest("new", s.keys...)
-			if !touched && delay/time.Millisecond%4 >= 2 {
-				q.GetTxn().Turn = 1 // sweeps wait longest for the oldest transaction
+			write := putRequest
+			if delay/time.Millisecond%4 >= 2 {
+				q.GetTxn().Turn = 1 // sweeps and transactions wait longest for the oldest transaction
+				write = func(key []byte) *api.SessionRequest { return txnRequest("put", key) }
 			}
 			s.start(coordinator, q, func(*api.SessionResponse) {})
 			s.run(s.now + delay)
@@ -103,8 +105,8 @@ func TestDeadCoordinator(t *testing.T) {
 			s.run(s.now + 5*time.Millisecond)
 			held := slices.ContainsFunc(s.keys, isHeld)
 			if touched {
-				s.call(other, putRequest(s.keys[0]))
-				s.call(other, putRequest(s.keys[1]))
+				s.call(other, write(s.keys[0]))
+				s.call(other, write(s.keys[1]))
 				require.Less(t, s.now-stopped, 3*time.Second, "stopped after %v", delay)
 			}
 			for end := stopped + time.Minute; slices.ContainsFunc(s.keys, isHeld); s.run(s.now + time.Second) {
@@ -148,8 +150,9 @@ func TestSlowTransactionCommits(t *testing.T) {
 // not keep aborting each other.
 func TestHedgedSlowTransactionCommits(t *testing.T) {
 	const attemptTime = 3 * time.Second
-	for variant := range 4 {
-		hasTurn, isFirstLost := variant&1 != 0, variant&2 != 0
+	for variant := range 8 {
+		hasTurn := variant%2 == 1
+		original := variant / 2 // the index of the only copy that is not a retry, if there is one
 		s := newTxnScript(t, 2)
 		began := s.nodes[0].process.monotonic()
 		var results []txn.Result
@@ -158,7 +161,7 @@ func TestHedgedSlowTransactionCommits(t *testing.T) {
 			ctx, cancel := sc.WithTimeout(context.Background(), 6*attemptTime)
 			defer cancel()
 			q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}, {Stored: s.keys[1], MayWrite: true}}}
-			q.ID, q.Since, q.Retried = distrib.OpID{1}, distrib.TimestampOf(began), i > 0 || isFirstLost
+			q.ID, q.Since, q.Retried = distrib.OpID{1}, distrib.TimestampOf(began), i != original
 			if hasTurn {
 				q.Turn = uint64(began.UnixNano())
 			}
@@ -180,23 +183,43 @@ func TestHedgedSlowTransactionCommits(t *testing.T) {
 	}
 }
 
-// A retry gives an old transaction more time only while its coordinator responds.
-func TestRetryOutlivesFrozenCoordinator(t *testing.T) {
-	s := newTxnScript(t, 1)
-	proposer, coordinator := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
-	holder := txnRequest("", s.keys...)
-	holder.GetTxn().Turn, holder.GetTxn().KeepKeys = 1, true
-	s.call(coordinator, holder)
-	retry := txnRequest("v", s.keys...)
-	retry.GetTxn().Retried, retry.GetTxn().OpId = true, []byte("0123456789abcdef")
-	retry.GetTxn().Since = uint64(distrib.TimestampOf(proposer.process.monotonic()))
-	var response *api.SessionResponse
-	s.startWithTimeout(proposer, retry, time.Minute, func(r *api.SessionResponse) { response = r })
-	s.run(s.now + 3*time.Second)
-	require.Nil(t, response)
-	s.pauseNode(coordinator, time.Hour)
-	s.run(s.now + 3*time.Second)
-	require.NotNil(t, response.GetTxn())
+// An old transaction keeps its keys beyond the grace period only while it runs, and only against
+// other transactions.
+func TestEndOfExtendedGracePeriod(t *testing.T) {
+	for _, event := range []string{"freeze", "restart", "put", "keep"} {
+		s := newTxnScript(t, 1)
+		proposer, coordinator := s.owners(s.keys[0])[0], s.owners(s.keys[0])[1]
+		sc := scheduler{coordinator.process}
+		q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}}, Turn: 1}
+		q.Keeps = func(int) bool { return true }
+		decideTime := time.Hour
+		if event == "keep" {
+			decideTime = 4 * time.Second
+		}
+		q.Decide = func([]protocol.Read) ([]protocol.Write, error) {
+			return nil, sched.Sleep(context.Background(), sc, decideTime)
+		}
+		sc.p.after(0, func() { sc.Go(func() { _, _ = sc.p.Txn.Run(context.Background(), q) }) })
+		s.run(s.now + time.Second)
+		var response *api.SessionResponse
+		s.startWithTimeout(proposer, txnRequest("v", s.keys...), time.Minute, func(r *api.SessionResponse) { response = r })
+		s.run(s.now + 3*time.Second)
+		require.Nil(t, response, event)
+		began := s.now
+		switch event {
+		case "freeze":
+			s.pauseNode(coordinator, time.Hour)
+		case "restart":
+			coordinator.kill(0)
+			coordinator.start()
+		case "put":
+			s.call(proposer, putRequest(s.keys[0]))
+		}
+		s.until("the younger transaction ends", func() bool { return response != nil })
+		require.Nil(t, response.GetFailure(), event)
+		require.Less(t, s.now-began, 3*time.Second, event)
+		s.killAll()
+	}
 }
 
 // TestContendedKeys runs transactions in a cycle of keys, so that they would deadlock, beside

@@ -1,0 +1,62 @@
+package linear
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+)
+
+// extension prolongs the grace period of an intent, as step 7 in waiting.go describes. The proposer
+// asks the intent's coordinator at the start of each interval. It pushes the intent at the end of
+// an interval in which the coordinator has not confirmed the attempt.
+type extension struct {
+	limit         time.Time // no interval starts after this time
+	until         time.Time // the end of the current interval, or zero
+	isUnconfirmed bool      // the coordinator has not confirmed the attempt in this interval
+}
+
+func (q *waiting) hasOnlyYoungerTransactions() bool {
+	return !slices.ContainsFunc(q.ops, func(c completion) bool { return c.priority() <= q.intent.Priority })
+}
+
+// extend starts another interval if it may, and reports whether it has.
+func (kp *keyProposer) extend(w *actions, now time.Time) bool {
+	q := &kp.waiting
+	if q.extension.isUnconfirmed || !now.Before(q.extension.limit) || !q.hasOnlyYoungerTransactions() {
+		return false
+	}
+	if kp.c.isUnresponsive(q.intent.Coordinator) {
+		return false
+	}
+	q.extension.until = now.Add(kp.c.ReplicaTimeout / 4)
+	q.extension.isUnconfirmed = true
+	q.inFlight++
+	w.confirm = q.intent
+	return true
+}
+
+// confirm asks the coordinator of an intent whether it is still running the attempt.
+func (kp *keyProposer) confirm(intent *register.Intent) {
+	c := kp.c
+	request := register.AppendRequest(nil, &register.Request{Kind: register.Ping, Priority: intent.Priority})
+	c.Work.Add(1)
+	c.opts.Registers.StartStep(c.Clock.Now().Add(c.ReplicaTimeout), intent.Coordinator, nil, request, func(reply []byte, err error) {
+		defer c.Work.Done()
+		kp.onConfirmation(intent, err == nil && len(reply) > 0)
+	})
+}
+
+func (kp *keyProposer) onConfirmation(intent *register.Intent, isRunning bool) {
+	kp.mu.Lock()
+	q := &kp.waiting
+	q.inFlight--
+	switch {
+	case q.intent == nil || q.intent.Attempt != intent.Attempt:
+	case isRunning:
+		q.extension.isUnconfirmed = false
+	default:
+		q.extension = extension{}
+	}
+	kp.unlockAndRun(&actions{})
+}
