@@ -24,14 +24,15 @@ func TestLargestTransactions(t *testing.T) {
 	testenv.Slow(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			c := &testCluster{adjust: func(o *Config) {
-				o.hooks.openStore = nil
-				if invariants.Enabled { // the race detector slows large writes beyond the default timeout
-					o.hooks.replicaTimeout = time.Minute
-				}
-			}}
+			replicaTimeout, clientTimeout := time.Duration(0), time.Minute
+			if invariants.Enabled { // the race detector makes these writes about 20 times slower
+				replicaTimeout, clientTimeout = time.Minute, 10*time.Minute
+			}
+			c := &testCluster{adjust: func(o *Config) { o.hooks.openStore, o.hooks.replicaTimeout = nil, replicaTimeout }}
 			c.init(t, nodes)
-			kv := c.namespaceClient("")
+			kv, err := client.Open(t.Context(), client.Options{Endpoints: []string{c.addrs["n1"]}, Timeout: clientTimeout})
+			require.NoError(t, err)
+			defer kv.Close()
 			for _, keys := range []int{distrib.MaxTxnKeys, 2} {
 				testLargestTransaction(t, kv, keys)
 			}

@@ -26,9 +26,6 @@ func (kp *keyProposer) extend(w *actions, now time.Time) bool {
 	if q.extension.isUnconfirmed || !now.Before(q.extension.limit) || !q.hasOnlyYoungerTransactions() {
 		return false
 	}
-	if kp.c.isUnresponsive(q.intent.Coordinator) {
-		return false
-	}
 	q.extension.until = now.Add(kp.c.ReplicaTimeout / 4)
 	q.extension.isUnconfirmed = true
 	q.inFlight++
@@ -36,14 +33,18 @@ func (kp *keyProposer) extend(w *actions, now time.Time) bool {
 	return true
 }
 
-// confirm asks the coordinator of an intent whether it is still running the attempt.
-func (kp *keyProposer) confirm(intent *register.Intent) {
-	c := kp.c
+// Confirm asks the coordinator of an intent whether it is still running the attempt. It calls done
+// once, possibly before it returns. A coordinator that does not answer is not running the attempt.
+func (c *Coordinator) Confirm(intent *register.Intent, done func(isRunning bool)) {
+	if c.isUnresponsive(intent.Coordinator) {
+		done(false)
+		return
+	}
 	request := register.AppendRequest(nil, &register.Request{Kind: register.Ping, Priority: intent.Priority})
 	c.Work.Add(1)
 	c.opts.Registers.StartStep(c.Clock.Now().Add(c.ReplicaTimeout), intent.Coordinator, nil, request, func(reply []byte, err error) {
 		defer c.Work.Done()
-		kp.onConfirmation(intent, err == nil && len(reply) > 0)
+		done(err == nil && len(reply) > 0)
 	})
 }
 

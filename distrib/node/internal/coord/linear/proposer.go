@@ -370,8 +370,8 @@ func (kp *keyProposer) run(w *actions) {
 		o.forwardWithdrawn(w.forwardTo)
 	}
 	c.ReportUnresponsive(w.unresponsive)
-	if w.confirm != nil {
-		kp.confirm(w.confirm)
+	if intent := w.confirm; intent != nil {
+		c.Confirm(intent, func(isRunning bool) { kp.onConfirmation(intent, isRunning) })
 	}
 	if intent := w.push; intent != nil {
 		c.opts.Push(kp.key, intent, func(err error) { kp.onPushed(intent, err) })

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -15,8 +16,6 @@ import (
 const (
 	// SweepInterval is the time between two calls of Sweep.
 	SweepInterval = 5 * time.Second
-	// maxSweepDelay limits leftover.sweepDelay, so that abandoned intents end within a minute.
-	maxSweepDelay = 20 * time.Second
 	// pushTimeout limits the work to end the intents of one attempt.
 	pushTimeout = 5 * time.Second
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
@@ -79,34 +78,22 @@ type leftover struct {
 	intent *register.Intent // any of its intents
 	keys   [][]byte         // the keys with those intents
 	slot   []byte           // nil unless the node stores the commit record
-	since  time.Time        // when a sweep has first found it
 	tries  int              // the number of sweeps that have tried to end it
 }
 
-// sweepDelay returns how long Sweep skips the attempt after it has first found it. That is the age
-// that the transaction had when it stored the intent. Sweep would otherwise abort every attempt of
-// a slow transaction.
-func (l *leftover) sweepDelay() time.Duration {
-	if l.intent == nil {
-		return 0
-	}
-	return min(l.intent.TxnAge(), maxSweepDelay)
-}
-
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever
-// touch their keys. It skips an attempt of an old transaction for up to maxSweepDelay. scan is
+// touch their keys. It skips an attempt that is still running. scan is
 // replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
-	now := c.opts.Linear.Clock.Now()
 	found := map[distrib.OpID]*leftover{}
 	var old []*leftover
 	err := scan(func(key []byte, attempt distrib.OpID, intent *register.Intent) {
 		l := found[attempt]
 		if l == nil {
-			l = &leftover{since: now}
+			l = &leftover{}
 			found[attempt] = l
 			if earlier := c.swept[attempt]; earlier != nil {
-				l.since, l.tries = earlier.since, earlier.tries
+				l.tries = earlier.tries
 				old = append(old, l)
 			}
 		}
@@ -119,16 +106,27 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	c.swept = found
 	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
 	for _, l := range old {
-		if now.Sub(l.since) < l.sweepDelay() {
-			continue
-		}
-		l.tries++
 		group.Go(func() error {
-			c.sweep(ctx, l)
+			if l.intent == nil || !c.isConfirmed(ctx, l.intent) {
+				l.tries++
+				c.sweep(ctx, l)
+			}
 			return nil
 		})
 	}
 	return errors.Join(err, group.Wait())
+}
+
+// isConfirmed reports whether the coordinator of an intent is still running its attempt.
+func (c *Coordinator) isConfirmed(ctx context.Context, intent *register.Intent) bool {
+	var isRunning atomic.Bool
+	answered := make(chan struct{}, 1)
+	c.opts.Linear.Confirm(intent, func(answer bool) {
+		isRunning.Store(answer)
+		sched.Notify(answered)
+	})
+	_ = c.opts.Linear.Scheduler.Wait(ctx, answered, sched.Forever) // sweep checks the context
+	return isRunning.Load()
 }
 
 // sweep ends the intents of one attempt, and retires its commit record.

@@ -88,7 +88,7 @@ func TestDeadCoordinator(t *testing.T) {
 			q := txnRequest("new", s.keys...)
 			write := putRequest
 			if delay/time.Millisecond%4 >= 2 {
-				q.GetTxn().Turn = 1 // sweeps and transactions wait longest for the oldest transaction
+				q.GetTxn().Turn = 1 // transactions wait longest for the oldest one
 				write = func(key []byte) *api.SessionRequest { return txnRequest("put", key) }
 			}
 			s.start(coordinator, q, func(*api.SessionResponse) {})
@@ -130,7 +130,7 @@ func TestDeadCoordinator(t *testing.T) {
 	}
 }
 
-// Every attempt takes longer than two sweeps, as one with large values does on a slow link.
+// An attempt outlasts many sweeps, as one with large values does on a slow link.
 func TestSlowTransactionCommits(t *testing.T) {
 	s := newTxnScript(t, 2)
 	p := s.nodes[0].process
@@ -138,7 +138,7 @@ func TestSlowTransactionCommits(t *testing.T) {
 	defer cancel()
 	q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}, {Stored: s.keys[1], MayWrite: true}}}
 	q.Decide = func([]protocol.Read) ([]protocol.Write, error) {
-		return []protocol.Write{{Key: 0}, {Key: 1}}, sched.Sleep(ctx, scheduler{p}, 3*txn.SweepInterval)
+		return []protocol.Write{{Key: 0}, {Key: 1}}, sched.Sleep(ctx, scheduler{p}, 10*txn.SweepInterval)
 	}
 	err := errors.New("the transaction has not ended")
 	p.after(0, func() { scheduler{p}.Go(func() { _, err = p.Txn.Run(ctx, q) }) })
