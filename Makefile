@@ -113,7 +113,7 @@ acceptance-tests: test-tools
 acceptance-race: export GORACE ?= clear_shadow_mmap_threshold=1073741824
 
 .PHONY: acceptance-race
-acceptance-race:
+acceptance-race: test-tools
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "the race detector needs cgo and a C compiler" >&2; exit 1; fi
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
 

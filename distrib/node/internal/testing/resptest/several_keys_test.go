@@ -263,7 +263,7 @@ func TestKeysFromData(t *testing.T) {
 	transactions := sumOfMetric(t, n, `cambium_operation_duration_seconds_count\{.*"txn".*`)
 	require.Less(t, transactions, 6*(clients*rounds+int(timeouts.Load())))
 	// The loop takes longer than the millisecond by which the time advances.
-	require.Regexp(t, "^TRYAGAIN", s.do("eval", "for i = 1, 1e6 do end local t = redis.call('time') redis.call('set', t[1] .. t[2], 1)", 0))
+	require.Regexp(t, "^TRYAGAIN", s.do("eval", "for i = 1, 2e5 do end local t = redis.call('time') redis.call('set', t[1] .. t[2], 1)", 0))
 }
 
 // testSimultaneousExpiry delays a script at its second key until both keys have expired.
