@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
@@ -70,6 +71,20 @@ func (s session) do(args ...any) string {
 		return err.Error()
 	}
 	return fmt.Sprint(reply)
+}
+
+// doWithRetries is like do, but repeats a command that a busy machine has kept from being applied
+// in time. It also returns the number of those timeouts.
+func (s session) doWithRetries(args ...any) (reply string, timeouts int) {
+	const commandTime = 2 * time.Second // after which the node starts no write for a command
+	const maxTimeouts = 20
+	for ; ; timeouts++ {
+		began := time.Now()
+		reply = s.do(args...)
+		if !strings.HasPrefix(reply, "TRYAGAIN") || time.Since(began) < commandTime || timeouts == maxTimeouts {
+			return reply, timeouts
+		}
+	}
 }
 
 // expect takes pairs of a command and a pattern for the start of its reply.

@@ -143,7 +143,9 @@ func TestLimitsOfSeveralKeys(t *testing.T) {
 	require.Regexp(t, tooLarge, s.do("set", "b", large))
 	s.expect("set c 1", tooLarge, "exec", "EXECABORT .*16 MiB", "multi", "OK", "eval return 1 "+strings.Repeat("k", 1025), "ERR .*key", "discard", "OK")
 	require.Equal(t, "OK", s.do("mset", "a", large, "b", large))
-	s.expect("exists a b", "2", "rename a b", tooLarge, "rename a c", "OK", "strlen c", fmt.Sprint(len(large)), "del b c", "2")
+	exists, _ := s.doWithRetries("exists", "a", "b") // reads 16 MiB before it runs key by key
+	require.Equal(t, "2", exists)
+	s.expect("rename a b", tooLarge, "rename a c", "OK", "strlen c", fmt.Sprint(len(large)), "del b c", "2")
 	expectFallbacks(6)
 }
 
@@ -235,25 +237,16 @@ func TestKeysFromData(t *testing.T) {
 	n := startNode(t, node.Config{Metrics: "127.0.0.1:0"})
 	s := connect(t, redis.Options{Addr: n.RESPAddr()})
 	const clients, rounds = 32, 4
-	const commandTime = 2 * time.Second // after which the node starts no write for a command
 	const addJob = "local id = redis.call('incr', KEYS[1]) redis.call('hset', 'job:' .. id, 'a', 1) redis.call('set', 'log:' .. id, 1) return id"
 	var all sync.WaitGroup
 	var timeouts atomic.Int64
 	for range clients {
 		c := connect(t, redis.Options{Addr: n.RESPAddr()})
 		all.Go(func() {
-			for done := 0; done < rounds; {
-				began := time.Now()
-				reply := c.do("eval", addJob, 1, "id")
-				// On a busy machine, the queue of clients can outlast the timeout of a command.
-				if strings.HasPrefix(reply, "TRYAGAIN") && time.Since(began) >= commandTime {
-					if !assert.Less(t, timeouts.Add(1), int64(10*clients*rounds), "the scripts make no progress") {
-						return
-					}
-					continue
-				}
+			for range rounds {
+				reply, count := c.doWithRetries("eval", addJob, 1, "id")
 				assert.Regexp(t, `^\d+$`, reply)
-				done++
+				timeouts.Add(int64(count))
 			}
 		})
 	}
