@@ -33,8 +33,9 @@ func (kp *keyProposer) extend(w *actions, now time.Time) bool {
 	return true
 }
 
-// Confirm asks the coordinator of an intent whether it is still running the attempt. It calls done
-// once, possibly before it returns. A coordinator that does not answer is not running the attempt.
+// Confirm asks the coordinator of an intent whether it is running an attempt with the intent's
+// priority. It calls done once, possibly before it returns. isRunning is false if the coordinator
+// does not answer within ReplicaTimeout.
 func (c *Coordinator) Confirm(intent *register.Intent, done func(isRunning bool)) {
 	if c.isUnresponsive(intent.Coordinator) {
 		done(false)

@@ -82,7 +82,7 @@ type leftover struct {
 }
 
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever
-// touch their keys. It skips an attempt that is still running. scan is
+// touch their keys. It skips the intents that their coordinator confirms. scan is
 // replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
 	found := map[distrib.OpID]*leftover{}
@@ -117,7 +117,7 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	return errors.Join(err, group.Wait())
 }
 
-// isConfirmed reports whether the coordinator of an intent is still running its attempt.
+// isConfirmed calls linear.Coordinator.Confirm, and waits for its result.
 func (c *Coordinator) isConfirmed(ctx context.Context, intent *register.Intent) bool {
 	var isRunning atomic.Bool
 	answered := make(chan struct{}, 1)
