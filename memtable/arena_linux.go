@@ -19,6 +19,9 @@ const chunkShift = 20 + 2*(bits.UintSize/64)
 // hugePageLen is the usual size of a huge page.
 const hugePageLen = 2 << 20
 
+// Tests replace these system calls to make them fail.
+var mmap, munmap = unix.Mmap, unix.Munmap
+
 // chunk is a private mapping outside the Go heap, or part of the heap if mmap failed.
 type chunk struct {
 	b          []byte
@@ -79,7 +82,7 @@ func poolChunk(c chunk) bool {
 
 // mapChunk maps n zeroed bytes. If that fails, as it does at vm.max_map_count, it uses the Go heap.
 func mapChunk(n int, smallPages bool) chunk {
-	b, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
+	b, err := mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
 		return chunk{b: make([]byte, n)}
 	}
@@ -109,7 +112,7 @@ func releasePool() {
 func (c chunk) unmap() {
 	// The kernel merges adjacent mappings, so munmap may have to split one, which fails at
 	// vm.max_map_count. The pages can still be freed, and only address space is lost.
-	if unix.Munmap(c.b) != nil {
+	if munmap(c.b) != nil {
 		_ = unix.Madvise(c.b, unix.MADV_DONTNEED)
 	}
 }

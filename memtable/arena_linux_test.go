@@ -5,52 +5,29 @@ package memtable
 import (
 	"bytes"
 	"os"
-	"os/exec"
-	"runtime"
 	"testing"
 	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
-
-	"github.com/cambiumdb/cambium/internal/testing/testenv"
 )
 
-// TestChunksAtMappingLimit uses up the mappings of a child process. It then frees a chunk whose
-// mapping would have to be split, and allocates another.
+// At vm.max_map_count, both mmap and munmap can fail. The test injects those errors, because the
+// real limit crashes the Go runtime whenever that needs a mapping of its own.
 func TestChunksAtMappingLimit(t *testing.T) {
-	testenv.Slow(t)
-	const inChild = "CAMBIUM_TEST_MAPPING_LIMIT"
-	if os.Getenv(inChild) == "" {
-		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-		child.Env = append(os.Environ(), inChild+"=1")
-		out, err := child.CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		return
-	}
 	const n = minChunkLen
-	chunks := []chunk{mapChunk(n, false), mapChunk(n, false), mapChunk(n, false)}
-	// The runtime needs mappings to grow the heap, so leave it some free space.
-	runtime.KeepAlive(make([]byte, 16<<20))
-	runtime.GC()
-	var spare [64]unsafe.Pointer
-	for i := 0; ; i++ {
-		// Mappings with different protections cannot be merged.
-		p, err := unix.MmapPtr(-1, 0, nil, 1, i%2*unix.PROT_READ, unix.MAP_ANON|unix.MAP_PRIVATE)
-		if err != nil {
-			break
-		}
-		spare[i%len(spare)] = p
-		if i > 1<<21 {
-			t.Skip("vm.max_map_count is too high for this test")
-		}
-	}
-	chunks[1].free()
-	c, _ := newChunk(n, false)
-	for _, p := range spare {
-		_ = unix.MunmapPtr(p, 1)
-	}
-	require.False(t, c.mapped)
+	old := mapChunk(n, false)
+	defer old.unmap()
+	old.b[0], old.b[n-1] = 1, 1
+	mmap = func(int, int64, int, int, int) ([]byte, error) { return nil, unix.ENOMEM }
+	munmap = func([]byte) error { return unix.ENOMEM }
+	defer func() { mmap, munmap = unix.Mmap, unix.Munmap }()
+
+	old.free()
+	require.Zero(t, residentPages(t, old))
+
+	c, dirty := newChunk(n, false)
+	require.False(t, c.mapped || dirty)
 	require.Equal(t, make([]byte, n), c.b)
 	c.free()
 }
@@ -60,8 +37,12 @@ func TestChunkEndsUseSmallPages(t *testing.T) {
 	c := mapChunk(chunkLen, false)
 	defer c.unmap()
 	c.b[0], c.b[chunkLen-1] = 1, 1
-	resident := make([]byte, chunkLen/os.Getpagesize())
-	_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(c.base()), chunkLen, uintptr(unsafe.Pointer(&resident[0])))
+	require.Equal(t, 2, residentPages(t, c))
+}
+
+func residentPages(t *testing.T, c chunk) int {
+	resident := make([]byte, len(c.b)/os.Getpagesize())
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(c.base()), uintptr(len(c.b)), uintptr(unsafe.Pointer(&resident[0])))
 	require.Zero(t, errno)
-	require.Equal(t, 2, bytes.Count(resident, []byte{1}))
+	return bytes.Count(resident, []byte{1})
 }
