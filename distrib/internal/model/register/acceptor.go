@@ -1,6 +1,7 @@
 package register
 
 import (
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/internal/testing/mutants"
@@ -87,9 +88,9 @@ type Request struct {
 	Intends, Resolves bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
-	// Priority, if not zero, makes a Ping ask whether the node is running an attempt with that
-	// Intent.Priority. If it is, the reply has one byte.
-	Priority uint64
+	// Attempt, if not zero, makes a Ping ask which attempt of a transaction the node is running in
+	// the same slot. The reply is that attempt's ID, or empty.
+	Attempt distrib.OpID
 }
 
 // Reply is an acceptor's response to a Request. It must not be sent until the state that it reports

@@ -13,7 +13,8 @@ import (
 // wireVersion is the version of the messages between nodes. Ballots, values and records are encoded
 // as described at AppendState. A byte string is a length followed by the bytes.
 //
-//	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value] ‖ [priority]
+//	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value] ‖
+//	            [attemptID:16]
 //	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ data ‖ [value]
 //	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
 //	            checksum:4 ‖ [keyVersion] ‖ [txnID:16 ‖ intent] ‖ attempt ‖ context ‖ expect ‖
@@ -22,7 +23,7 @@ import (
 //	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
 //	lagging   = version:1 ‖ count ‖ index..
 //
-// Only a Ping may have a priority, which is not 0.
+// Only a Ping may have an attemptID, which is not zero. Request.Attempt describes its reply.
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
 // holds a value, and Omitted is not set. data is a byte string that is empty, or holds an encoded
 // record in a reply and an encoded value in a decision. An operation has types only if one of them
@@ -86,8 +87,8 @@ func AppendRequest(dst []byte, r *Request) []byte {
 	if r.Kind == Accept {
 		dst = appendValue(dst, &r.Value)
 	}
-	if r.Kind == Ping && r.Priority != 0 {
-		dst = binary.AppendUvarint(dst, r.Priority)
+	if r.Kind == Ping && r.Attempt != (distrib.OpID{}) {
+		dst = append(dst, r.Attempt[:]...)
 	}
 	return dst
 }
@@ -111,9 +112,9 @@ func DecodeRequest(b []byte) (r Request, err error) {
 		r.Value = d.value()
 	}
 	if r.Kind == Ping && len(d.Rest) > 0 {
-		r.Priority = d.Uvarint()
-		if r.Priority == 0 {
-			d.Fail("a ping has the priority 0")
+		r.Attempt = d.op()
+		if r.Attempt == (distrib.OpID{}) {
+			d.Fail("a ping has a zero attempt ID")
 		}
 	}
 	if err := d.end(); err != nil {

@@ -51,6 +51,7 @@ func addAcceptorSamples(s testenv.Samples) {
 		"query":    {Kind: Query, Digest: true},
 		"no data":  {Kind: Query, OmitData: true},
 		"ping":     {Kind: Ping},
+		"attempt":  {Kind: Ping, Attempt: frozenIntent.Attempt},
 	} {
 		testenv.AddSample(s, "request/"+name, r, AppendRequest(nil, &r), DecodeRequest)
 	}

@@ -40,7 +40,8 @@ func (i *Intent) TxnAge() time.Duration {
 
 // TxnStep holds the arguments that only Intend, Resolve and Release have.
 type TxnStep struct {
-	// Intent is the intent to store. Resolve and Release use only its Attempt.
+	// Intent is the intent to store. Resolve and Release use only its Attempt. A Resolve also
+	// names the Coordinator, for the readers of its commit record.
 	Intent Intent
 	// ID is the transaction's operation ID, if it has one and may write the key. Operation.Since
 	// and Operation.Checksum then describe the transaction.

@@ -25,6 +25,12 @@ type Slot struct {
 	Unfinished bool
 }
 
+// NextAttempt returns the ID of the attempt that the next call of Try runs in s.
+func (s *Slot) NextAttempt() distrib.OpID {
+	attempts := s.Attempts
+	return attempts.Next()
+}
+
 // Attempt holds the parameters of one call of Try.
 type Attempt struct {
 	// Coordinator, Priority and Grace are as in register.Intent.
@@ -70,7 +76,7 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 		writes = nil
 	}
 	now := a.Tick()
-	record := q.commitRecord(id, now, reads, writes)
+	record := q.commitRecord(id, a.Coordinator, now, reads, writes)
 	switch err := slot.commit(r, id, now, record); {
 	case slot.Unfinished:
 		return Result{}, &UnknownError{err}
@@ -143,11 +149,12 @@ func intendError(replies []Reply) error {
 }
 
 // commitRecord returns the steps that apply the writes, in their order.
-func (q *Request) commitRecord(attempt distrib.OpID, now distrib.Timestamp, reads []Read, writes []Write) CommitRecord {
+func (q *Request) commitRecord(attempt distrib.OpID, coordinator uint64, now distrib.Timestamp, reads []Read, writes []Write) CommitRecord {
 	record := make(CommitRecord, len(writes))
 	for i, w := range writes {
 		op := release(attempt)
 		op.Kind, op.Value = register.Resolve, w.Value
+		op.Txn.Intent.Coordinator = coordinator
 		op.Value.Time = max(op.Value.Time, now)
 		op.Version, op.Context = reads[w.Key].Version, vclock.Context(reads[w.Key].Record)
 		op.Txn.ID, op.Since, op.Checksum = q.ID, q.Since, q.Checksum

@@ -135,7 +135,7 @@ func (c *call) run(r Registers, slot *Slot, d *decision) (Result, error) {
 	case status:
 		return Status(r, q)
 	case retire:
-		return Result{}, Retire(r, slotKey(c.slotOf), func([]byte) bool { return false })
+		return Result{}, Retire(r, slotKey(c.slotOf), func([]byte) bool { return false }, func(*register.Intent) bool { return false })
 	}
 	*d = decision{call: c, writes: c.writes}
 	reply := r(Step{[]byte(c.writes), register.Operation{Kind: register.Put, ID: distrib.OpID{0xB0, c.name}, Since: now, Value: value}})[0]

@@ -40,6 +40,9 @@ func decodeCommitRecord(b []byte) (record CommitRecord, err error) {
 	for d := (decode.Reader{Rest: b}); len(d.Rest) > 0; {
 		key := d.Take(d.Count(1))
 		op, err := register.DecodeOperation(d.Take(d.Count(1)))
+		if err == nil && op.Kind != register.Resolve {
+			err = fmt.Errorf("its kind is %d, not Resolve", op.Kind)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("decode write %d of a commit record: %w", len(record)+1, err)
 		}
@@ -84,16 +87,23 @@ func (c CommitRecord) End(attempt distrib.OpID, key []byte) Step {
 	return Step{key, release(attempt)}
 }
 
-// Retire resolves the writes of the commit record in a slot, and then deletes the record. That may
-// abort a later attempt in the slot. isDropped reports whether a key's namespace has been dropped.
-func Retire(r Registers, slot []byte, isDropped func(key []byte) bool) error {
+// Retire resolves the writes of the commit record in a slot, and then deletes the record. isDropped
+// reports whether a key's namespace has been dropped.
+//
+// The deletion aborts any later attempt in the slot. Retire therefore passes the record's Attempt
+// and Coordinator to isInUse, and fails with ErrConflict if that returns true.
+func Retire(r Registers, slot []byte, isDropped func(key []byte) bool, isInUse func(*register.Intent) bool) error {
 	read := r(Step{slot, register.Operation{Kind: register.Get}})[0]
 	if _, live := core.AsOf(read.Record, 0); read.Err != nil || live == 0 {
 		return read.Err
 	}
 	for _, s := range read.Record {
 		record, err := decodeCommitRecord(s.Value.Data)
-		if err == nil && len(record) > 0 && !isDropped(record[0].Key) && !mutants.Enabled(mutants.RetireUnfinishedSlot) {
+		switch {
+		case err != nil || len(record) == 0:
+		case isInUse(&record[0].Op.Txn.Intent):
+			err = ErrConflict
+		case !isDropped(record[0].Key) && !mutants.Enabled(mutants.RetireUnfinishedSlot):
 			err = firstError(r(record...))
 		}
 		if err != nil {

@@ -17,7 +17,7 @@ func sampleRecord() CommitRecord {
 	q := Request{Keys: []Key{{[]byte("a"), true}, {[]byte("b"), true}}, ID: distrib.OpID{1, 15: 2}, Since: 201, Checksum: 202}
 	read := Read{core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{ActorEpoch: 1}, Counter: 1}}}, 203}
 	writes := []Write{{0, distrib.Value{Data: []byte("new"), Expires: 204}}, {1, distrib.Value{Deleted: true}}}
-	return q.commitRecord(distrib.OpID{3, 15: 4}, 205, []Read{read, read}, writes)
+	return q.commitRecord(distrib.OpID{3, 15: 4}, 206, 205, []Read{read, read}, writes)
 }
 
 // Slots are stored, so this framing must never change. Package register freezes the operations.
@@ -33,6 +33,11 @@ func TestCommitRecordEncoding(t *testing.T) {
 	got, err := decodeCommitRecord(want)
 	require.NoError(t, err)
 	require.Equal(t, record, got)
+}
+
+func TestCommitRecordWithOtherOperation(t *testing.T) {
+	_, err := decodeCommitRecord(CommitRecord{advance([]byte("a"), 1)}.encode())
+	require.ErrorContains(t, err, "not Resolve")
 }
 
 func TestTruncatedCommitRecord(t *testing.T) {

@@ -319,7 +319,7 @@ func (s *Server) connectComponents() (err error) {
 	s.Repairer = repair.New(s.repairOptions(background))
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
-		Node: s, Placement: s.Rebalancer, Repairer: s.Repairer, IsRunning: s.Txn.IsRunning,
+		Node: s, Placement: s.Rebalancer, Repairer: s.Repairer, RunningAttempt: s.Txn.RunningAttempt,
 	}
 	s.Service = service.New(service.Options{
 		Self: self.Name, Node: s, Quorum: s.Quorum, Linear: s.Linear, Txn: s.Txn, Sync: s.writeSync(), Now: s.sched.Now, Time: s.Time,

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
 
@@ -33,19 +34,22 @@ func (kp *keyProposer) extend(w *actions, now time.Time) bool {
 	return true
 }
 
-// Confirm asks the coordinator of an intent whether it is running an attempt with the intent's
-// priority. It calls done once, possibly before it returns. isRunning is false if the coordinator
-// does not answer within ReplicaTimeout.
-func (c *Coordinator) Confirm(intent *register.Intent, done func(isRunning bool)) {
+// AskCoordinator asks the coordinator of an intent which attempt it is running in the intent's
+// slot. It calls done once, possibly before it returns. running is zero unless the coordinator
+// names an attempt. answered is false after ReplicaTimeout, or at once for an unresponsive node.
+func (c *Coordinator) AskCoordinator(intent *register.Intent, done func(running distrib.OpID, answered bool)) {
 	if c.isUnresponsive(intent.Coordinator) {
-		done(false)
+		done(distrib.OpID{}, false)
 		return
 	}
-	request := register.AppendRequest(nil, &register.Request{Kind: register.Ping, Priority: intent.Priority})
+	c.ping(intent.Coordinator) // lets later calls return at once if the node is silent
+	request := register.AppendRequest(nil, &register.Request{Kind: register.Ping, Attempt: intent.Attempt})
 	c.Work.Add(1)
 	c.opts.Registers.StartStep(c.Clock.Now().Add(c.ReplicaTimeout), intent.Coordinator, nil, request, func(reply []byte, err error) {
 		defer c.Work.Done()
-		done(err == nil && len(reply) > 0)
+		var running distrib.OpID
+		copy(running[:], reply)
+		done(running, err == nil)
 	})
 }
 

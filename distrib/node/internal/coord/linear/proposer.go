@@ -371,7 +371,7 @@ func (kp *keyProposer) run(w *actions) {
 	}
 	c.ReportUnresponsive(w.unresponsive)
 	if intent := w.confirm; intent != nil {
-		c.Confirm(intent, func(isRunning bool) { kp.onConfirmation(intent, isRunning) })
+		c.AskCoordinator(intent, func(running distrib.OpID, _ bool) { kp.onConfirmation(intent, running == intent.Attempt) })
 	}
 	if intent := w.push; intent != nil {
 		c.opts.Push(kp.key, intent, func(err error) { kp.onPushed(intent, err) })

@@ -40,7 +40,7 @@ type waiting struct {
 	intent    *register.Intent // as of the latest verdict; nil once it has been pushed
 	pushAt    time.Time        // when to push intent; zero once that has begun
 	extension extension        // postpones pushAt; see step 7
-	inFlight  int              // the calls of Options.Push and of Confirm in flight
+	inFlight  int              // the calls of Options.Push and of AskCoordinator in flight
 	handovers int              // consecutive uses of step 6
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -21,6 +20,9 @@ const (
 	// maxParallelSweeps limits the attempts that Sweep handles at a time. Each may have a commit
 	// record.
 	maxParallelSweeps = 8
+	// maxSilence is how long a sweep waits for a coordinator that does not answer. Its intents must
+	// end within a minute.
+	maxSilence = 2 * SweepInterval
 )
 
 // pushTable lists the keys that wait for the outcome of each attempt. They share one read of its
@@ -75,14 +77,16 @@ func (c *Coordinator) Push(key []byte, intent *register.Intent, done func(error)
 
 // leftover lists an attempt's intents and commit record on one node.
 type leftover struct {
-	intent *register.Intent // any of its intents
-	keys   [][]byte         // the keys with those intents
-	slot   []byte           // nil unless the node stores the commit record
-	tries  int              // the number of sweeps that have tried to end it
+	intent      *register.Intent // any of its intents
+	recordOwner *register.Intent // names its coordinator, once a sweep has read the commit record
+	keys        [][]byte         // the keys with those intents
+	slot        []byte           // nil unless the node stores the commit record
+	tries       int              // the number of sweeps that have tried to end it
+	silentSince time.Time        // when its coordinator first failed to answer; zero after an answer
 }
 
 // Sweep ends the attempts that its previous call has found too, because no other operation may ever
-// touch their keys. It skips the intents that their coordinator confirms. scan is
+// touch their keys. It skips the attempts that are still running. scan is
 // replica.DeadlineIndex.ScanOpen. The next call repeats any failed work.
 func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, distrib.OpID, *register.Intent)) error) error {
 	found := map[distrib.OpID]*leftover{}
@@ -93,7 +97,7 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 			l = &leftover{}
 			found[attempt] = l
 			if earlier := c.swept[attempt]; earlier != nil {
-				l.tries = earlier.tries
+				l.recordOwner, l.tries, l.silentSince = earlier.recordOwner, earlier.tries, earlier.silentSince
 				old = append(old, l)
 			}
 		}
@@ -107,7 +111,7 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	group, _ := sched.NewGroup(ctx, c.opts.Linear.Scheduler, maxParallelSweeps)
 	for _, l := range old {
 		group.Go(func() error {
-			if l.intent == nil || !c.isConfirmed(ctx, l.intent) {
+			if !c.mustWait(ctx, l) {
 				l.tries++
 				c.sweep(ctx, l)
 			}
@@ -117,16 +121,41 @@ func (c *Coordinator) Sweep(ctx context.Context, scan func(visit func([]byte, di
 	return errors.Join(err, group.Wait())
 }
 
-// isConfirmed calls linear.Coordinator.Confirm, and waits for its result.
-func (c *Coordinator) isConfirmed(ctx context.Context, intent *register.Intent) bool {
-	var isRunning atomic.Bool
-	answered := make(chan struct{}, 1)
-	c.opts.Linear.Confirm(intent, func(answer bool) {
-		isRunning.Store(answer)
-		sched.Notify(answered)
+// mustWait reports whether the attempt of an intent is running, or the slot of a commit record is
+// in use. It knows the latter only after a sweep has read the record, which can be large.
+//
+// An intent does not wait for a later attempt in its slot, because it must end within a minute.
+// Ending it aborts that attempt once, if both have the same slot version.
+func (c *Coordinator) mustWait(ctx context.Context, l *leftover) bool {
+	if l.intent != nil {
+		return c.askCoordinator(ctx, l, l.intent) == l.intent.Attempt
+	}
+	return l.recordOwner != nil && c.askCoordinator(ctx, l, l.recordOwner) != distrib.OpID{}
+}
+
+// askCoordinator returns the attempt that is running in the slot of an intent, or zero. It assumes
+// that the intent's own attempt is running until the coordinator has been silent for maxSilence.
+func (c *Coordinator) askCoordinator(ctx context.Context, l *leftover, intent *register.Intent) distrib.OpID {
+	answer, done := make(chan distrib.OpID, 1), make(chan struct{}, 1)
+	c.opts.Linear.AskCoordinator(intent, func(running distrib.OpID, answered bool) {
+		if answered {
+			answer <- running
+		}
+		sched.Notify(done)
 	})
-	_ = c.opts.Linear.Scheduler.Wait(ctx, answered, sched.Forever) // sweep checks the context
-	return isRunning.Load()
+	_ = c.opts.Linear.Scheduler.Wait(ctx, done, sched.Forever) // sweep checks the context
+	if len(answer) > 0 {
+		l.silentSince = time.Time{}
+		return <-answer
+	}
+	now := c.opts.Linear.Clock.Now()
+	if l.silentSince.IsZero() {
+		l.silentSince = now
+	}
+	if now.Sub(l.silentSince) < maxSilence {
+		return intent.Attempt
+	}
+	return distrib.OpID{}
 }
 
 // sweep ends the intents of one attempt, and retires its commit record.
@@ -151,7 +180,11 @@ func (c *Coordinator) sweep(ctx context.Context, l *leftover) {
 			ended = append(ended, ends[i].Key)
 		}
 	}
-	if l.slot != nil && protocol.Retire(x.execute, l.slot, c.opts.Topology().IsOrphan) == nil {
+	isInUse := func(intent *register.Intent) bool {
+		l.recordOwner = intent
+		return c.askCoordinator(ctx, l, intent) != distrib.OpID{}
+	}
+	if l.slot != nil && protocol.Retire(x.execute, l.slot, c.opts.Topology().IsOrphan, isInUse) == nil {
 		ended = append(ended, l.slot)
 	}
 	if l.tries > 1 {

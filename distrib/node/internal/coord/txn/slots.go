@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	protocol "github.com/cambiumdb/cambium/distrib/internal/model/txn"
@@ -20,20 +21,22 @@ const (
 	candidatesPerNode = 8
 )
 
-// slotPool holds the idle slots of one incarnation of a node. It never has more than the peak
+// slotPool holds the slots of one incarnation of a node. It never has more than the peak
 // number of concurrent transactions. A slot that leaves the pool is retired by Sweep, and then
 // reaped.
 type slotPool struct {
 	rt          *coordinator.Runtime
 	incarnation uint64
 
-	mu      sync.Mutex // guards the fields below
-	idle    []*slot    // the most recently used one is last
-	created uint64     // the number of candidates so far
+	mu      sync.Mutex              // guards the fields below
+	idle    []*slot                 // the most recently used one is last
+	running map[string]distrib.OpID // the attempts in flight, by the key of their slot
+	created uint64                  // the number of candidates so far
 }
 
 type slot struct {
 	protocol.Slot
+	key    string
 	token  ring.Token
 	usedAt time.Time
 	// The epoch in which the slot was chosen, and its penalty then.
@@ -41,12 +44,32 @@ type slot struct {
 	penalty int
 }
 
-// take returns a slot for one attempt, in a cluster with that many nodes.
+func newSlotPool(rt *coordinator.Runtime, incarnation uint64) *slotPool {
+	return &slotPool{rt: rt, incarnation: incarnation, running: map[string]distrib.OpID{}}
+}
+
+// RunningAttempt returns the attempt that this node is running in the slot of the given one.
+func (c *Coordinator) RunningAttempt(inSlotOf distrib.OpID) (attempt distrib.OpID, ok bool) {
+	c.slots.mu.Lock()
+	defer c.slots.mu.Unlock()
+	attempt, ok = c.slots.running[string(core.SlotKey(inSlotOf))]
+	return attempt, ok
+}
+
+// take returns a slot for one attempt, in a cluster with that many nodes. The caller must pass it
+// to put.
 func (p *slotPool) take(nodes int) *slot {
 	view, release := p.rt.View()
 	defer release()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	s := p.choose(view, nodes)
+	p.running[s.key] = s.NextAttempt()
+	return s
+}
+
+// choose returns an idle slot or a new one. The caller must hold p.mu.
+func (p *slotPool) choose(view *ring.View, nodes int) *slot {
 	for len(p.idle) > 0 {
 		s := p.idle[len(p.idle)-1]
 		p.idle = p.idle[:len(p.idle)-1]
@@ -77,7 +100,8 @@ func (p *slotPool) newCandidate(epoch uint64) *slot {
 		seed = binary.BigEndian.AppendUint64(seed, n)
 	}
 	attempts := core.NewSequence(xxh3.Hash128(seed).Bytes())
-	return &slot{token: ring.TokenOf(core.SlotKey(attempts.Next())), Attempts: attempts, epoch: epoch}
+	key := core.SlotKey(attempts.Next())
+	return &slot{key: string(key), token: ring.TokenOf(key), Attempts: attempts, epoch: epoch}
 }
 
 // penaltyOf returns 0 if all owners of s are up and this node is the first, which saves forwarding.
@@ -96,11 +120,11 @@ func (p *slotPool) penaltyOf(view *ring.View, s *slot) (penalty int) {
 
 // put returns a slot after an attempt. It drops one whose owners have not answered.
 func (p *slotPool) put(s *slot) {
-	if s.Unfinished || !s.HasVersion {
-		return
-	}
 	s.usedAt = p.rt.Clock.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.idle = append(p.idle, s)
+	delete(p.running, s.key)
+	if s.HasVersion && !s.Unfinished {
+		p.idle = append(p.idle, s)
+	}
 }

@@ -57,9 +57,8 @@ type Options struct {
 type Coordinator struct {
 	opts  Options
 	clock *hlc.Clock // the timestamps of values
-	slots slotPool
+	slots *slotPool
 
-	running runningSet
 	pushing pushTable
 	swept   map[distrib.OpID]*leftover // the attempts that the previous call of Sweep has found
 
@@ -69,7 +68,7 @@ type Coordinator struct {
 
 // New returns a coordinator. linear.Coordinator.Close waits for its background work.
 func New(opts Options) *Coordinator {
-	return &Coordinator{opts: opts, clock: hlc.New(opts.Time.Wall), slots: slotPool{rt: opts.Linear.Runtime, incarnation: opts.Incarnation}}
+	return &Coordinator{opts: opts, clock: hlc.New(opts.Time.Wall), slots: newSlotPool(opts.Linear.Runtime, opts.Incarnation)}
 }
 
 // Stats counts events since the node has started.
@@ -171,9 +170,7 @@ func (c *Coordinator) runAttempts(x *executor, q *Request, priority uint64) (Res
 			Tick: func() distrib.Timestamp { return c.clock.Tick() },
 		}
 		s := c.slots.take(len(c.opts.Topology().Members))
-		c.running.add(priority, 1)
 		r, err := protocol.Try(x.execute, &q.Request, &s.Slot, attempt)
-		c.running.add(priority, -1)
 		c.slots.put(s)
 		switch {
 		case r.KeptKeys:

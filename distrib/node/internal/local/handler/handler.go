@@ -40,8 +40,9 @@ type Handler struct {
 	Node      Node
 	Placement Placement
 	Repairer  Repairer // optional if no peer salvages keys or delegates repairs
-	// IsRunning answers register.Request.Priority. It is optional if the node has no transactions.
-	IsRunning func(priority uint64) bool
+	// RunningAttempt answers register.Request.Attempt. It is optional if the node has no
+	// transactions.
+	RunningAttempt func(inSlotOf distrib.OpID) (attempt distrib.OpID, ok bool)
 
 	replicaReads atomic.Int64
 }
@@ -209,6 +210,16 @@ func (h *Handler) StartStep(key, request []byte, done func(reply []byte, err err
 	})
 }
 
+func (h *Handler) replyToPing(inSlotOf distrib.OpID) []byte {
+	if inSlotOf == (distrib.OpID{}) || h.RunningAttempt == nil {
+		return nil
+	}
+	if attempt, ok := h.RunningAttempt(inSlotOf); ok {
+		return attempt[:]
+	}
+	return nil
+}
+
 // step applies a Paxos request to the acceptor for key. If durable is false, the caller must fsync
 // before it sends the reply.
 func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable bool, err error) {
@@ -217,10 +228,7 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
 	if q.Kind == register.Ping {
-		if q.Priority != 0 && h.IsRunning != nil && h.IsRunning(q.Priority) {
-			return []byte{1}, true, nil
-		}
-		return nil, true, nil
+		return h.replyToPing(q.Attempt), true, nil
 	}
 	// A ballot's time is only an order, so the acceptor handles even one that is too far ahead to
 	// be observed. Its own clock may be the wrong one.

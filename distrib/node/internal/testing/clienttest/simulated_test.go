@@ -145,7 +145,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 		Push: func(key []byte, intent *register.Intent, done func(error)) { transactions.Push(key, intent, done) },
 	})
 	transactions = txn.New(txn.Options{Linear: proposer, Time: n.time, Incarnation: h.Incarnation, Topology: node.Topology})
-	h.IsRunning = transactions.IsRunning
+	h.RunningAttempt = transactions.RunningAttempt
 	h.Node = handlertest.Proposer(proposer.StartForwarded)
 	kv := service.New(service.Options{
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),

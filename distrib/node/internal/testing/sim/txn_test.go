@@ -130,20 +130,88 @@ func TestDeadCoordinator(t *testing.T) {
 	}
 }
 
-// An attempt outlasts many sweeps, as one with large values does on a slow link.
-func TestSlowTransactionCommits(t *testing.T) {
-	s := newTxnScript(t, 2)
-	p := s.nodes[0].process
-	ctx, cancel := scheduler{p}.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	q := &txn.Request{Keys: []protocol.Key{{Stored: s.keys[0], MayWrite: true}, {Stored: s.keys[1], MayWrite: true}}}
+// startSlow starts a transaction on one key, each of whose attempts takes ten sweeps. The result
+// changes when it ends.
+func (s *script) startSlow(via *node, key []byte, turn uint64, timeout time.Duration) *error {
+	sc := scheduler{via.process}
+	ctx, cancel := sc.WithTimeout(context.Background(), timeout)
+	s.t.Cleanup(cancel)
+	q := &txn.Request{Keys: []protocol.Key{{Stored: key, MayWrite: true}}, Turn: turn}
 	q.Decide = func([]protocol.Read) ([]protocol.Write, error) {
-		return []protocol.Write{{Key: 0}, {Key: 1}}, sched.Sleep(ctx, scheduler{p}, 10*txn.SweepInterval)
+		return []protocol.Write{{Key: 0}}, sched.Sleep(ctx, sc, 10*txn.SweepInterval)
 	}
 	err := errors.New("the transaction has not ended")
-	p.after(0, func() { scheduler{p}.Go(func() { _, err = p.Txn.Run(ctx, q) }) })
-	s.run(s.now + time.Minute + time.Second)
-	require.NoError(t, err)
+	sc.p.after(0, func() { sc.Go(func() { _, err = sc.p.Txn.Run(ctx, q) }) })
+	return &err
+}
+
+// An attempt outlasts many sweeps, as one with large values does on a slow link.
+func TestSlowTransactionCommits(t *testing.T) {
+	for _, event := range []string{"none", "the slot has a commit record", "the coordinator misses pings"} {
+		t.Run(event, func(t *testing.T) {
+			s := newTxnScript(t, 2)
+			coordinator, end := s.nodes[0], s.now+time.Minute+time.Second
+			if event == "the slot has a commit record" {
+				s.call(coordinator, txnRequest("quick", s.keys[1]))
+			}
+			err := s.startSlow(coordinator, s.keys[0], 0, time.Minute)
+			if event == "the coordinator misses pings" {
+				for range 2 {
+					s.run(s.now + 3*txn.SweepInterval)
+					s.pauseNode(coordinator, 8*time.Second)
+					s.run(s.now + 8*time.Second)
+				}
+			}
+			s.run(end)
+			require.NoError(t, *err)
+			s.until("the slot is retired", func() bool { return !s.hasOpenTransactions() })
+		})
+	}
+}
+
+// A later attempt with the same turn, in the same slot, does not protect an intent from sweeps.
+func TestSweepEndsIntentOfEarlierAttempt(t *testing.T) {
+	s := newTxnScript(t, 2)
+	q := txnRequest("", s.keys[0])
+	q.GetTxn().KeepKeys, q.GetTxn().Turn = true, 1
+	err := s.startSlow(s.nodes[0], s.keys[1], s.call(s.nodes[0], q).GetTxn().GetTurn(), time.Minute)
+	isHeld := func(n *node) bool { return registerOn(n.store, s.keys[0]).Value.Intent != nil }
+	require.True(t, slices.ContainsFunc(s.owners(s.keys[0]), isHeld))
+	s.run(s.now + 3*txn.SweepInterval)
+	require.False(t, slices.ContainsFunc(s.owners(s.keys[0]), isHeld))
+	s.run(s.now + time.Minute)
+	require.NoError(t, *err)
+}
+
+// An attempt that has failed leaves an intent, and the next attempt has the same slot version. The
+// sweep of that intent aborts the next attempt too, but must not abort its retry.
+func TestSlowTransactionAfterFailedAttempt(t *testing.T) {
+	s := newTxnScript(t, 40)
+	coordinator := s.nodes[0]
+	s.call(coordinator, txnRequest("old", s.keys...))
+	key := s.keys[slices.IndexFunc(s.keys, func(key []byte) bool { return !slices.Contains(s.owners(key), coordinator) })]
+	stale := s.owners(key)[2]
+	setCut := func(isCut bool) {
+		for _, n := range s.nodes {
+			s.cut[n.id][stale.id] = isCut && n != stale
+		}
+	}
+	q := &txn.Request{Keys: []protocol.Key{{Stored: key, MayWrite: true}}}
+	q.Reserve = func(int) bool {
+		_ = sched.Sleep(context.Background(), scheduler{coordinator.process}, 100*time.Millisecond)
+		setCut(true) // the replica misses the release
+		return false
+	}
+	var err error
+	sc := scheduler{coordinator.process}
+	sc.p.after(0, func() { sc.Go(func() { _, err = sc.p.Txn.Run(context.Background(), q) }) })
+	s.until("the attempt fails", func() bool { return err != nil })
+	require.NotNil(t, registerOn(stale.store, key).Value.Intent)
+	slow := s.startSlow(coordinator, []byte("other"), 0, 2*time.Minute)
+	s.run(s.now + time.Second)
+	setCut(false)
+	s.run(s.now + 2*time.Minute)
+	require.NoError(t, *slow)
 }
 
 // A client hedges a transaction whose attempts take longer than any grace period. The copies must
