@@ -97,13 +97,19 @@ func (p *peerSync) step(ctx context.Context) {
 	p.state.publish()
 	failed, ahead := p.failedProbe.Swap(0), p.isBehind(v, now)
 	if periodic || failed != 0 || ahead || p.hasUnseen {
-		p.contactPeers(ctx, v, failed)
+		p.contactPeers(ctx, v, failed, ahead)
 	}
 }
 
 // isBehind reports whether a peer has sent an epoch that has not arrived within watchGrace. The
 // metadata store normally delivers it, and all nodes would otherwise fetch it from peers too.
+//
+// A small cluster can afford that, so it has no grace. The peer may be the only node with the
+// topology. If it dies during an outage of the store, no other node can exceed its ballots.
 func (p *peerSync) isBehind(v *View, now time.Time) bool {
+	if v.isSmall() {
+		return p.peerEpoch.Swap(0) > v.Topology.Epoch
+	}
 	if p.awaited <= v.Topology.Epoch {
 		p.awaited, p.awaitedUntil = p.peerEpoch.Swap(0), now.Add(watchGrace)
 	}
@@ -116,12 +122,12 @@ func (p *peerSync) isBehind(v *View, now time.Time) bool {
 
 // contactPeers scans the peers, and calls Hello if one has a newer topology, has restarted or is
 // missing. failed is a peer that has not answered a probe, or 0. The next scan retries failures.
-func (p *peerSync) contactPeers(ctx context.Context, v *View, failed uint64) {
+func (p *peerSync) contactPeers(ctx context.Context, v *View, failed uint64, isBehind bool) {
 	members := p.gossip.Members()
 	p.recordIncarnations(v, members)
 	scan := p.scanPeers(v, members)
 	p.hasUnseen = len(scan.unseen) > 0
-	if failed == 0 && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
+	if failed == 0 && !isBehind && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
 		return
 	}
 	addrs := p.chooseContacts(v, scan, failed)

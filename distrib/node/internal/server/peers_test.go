@@ -83,7 +83,7 @@ func TestContactsAreBoundedAndRotate(t *testing.T) {
 	c, s := newLargeCluster(t, down...)
 	for range 2 {
 		c.called, c.reported = nil, nil
-		s.peerSync.contactPeers(t.Context(), s.View(), 0)
+		s.peerSync.contactPeers(t.Context(), s.View(), 0, false)
 		require.LessOrEqual(t, len(c.called), maxContacts)
 	}
 	require.Equal(t, down, c.reported, "a silent node is reported even when it is not called")
@@ -94,7 +94,7 @@ func TestNodeAtOwnAddressIsReported(t *testing.T) {
 	self := s.Self()
 	self.Addr = "n30:1"
 	s.self.Store(&self)
-	s.peerSync.contactPeers(t.Context(), s.View(), 0)
+	s.peerSync.contactPeers(t.Context(), s.View(), 0, false)
 	require.Equal(t, []uint64{30}, c.reported)
 }
 

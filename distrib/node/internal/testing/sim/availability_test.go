@@ -128,3 +128,21 @@ func TestFirstOwnerCannotStoreEpoch(t *testing.T) {
 	require.NotZero(t, s.coverage[Situation{"availability", "served"}])
 	require.Zero(t, s.coverage[Situation{"availability", "served after the faults were held"}])
 }
+
+// Only one owner learns a topology before the metadata store fails. It uses that epoch in a ballot,
+// and dies. The other owners need the topology to exceed the ballot.
+func TestOnlyNodeWithLatestTopologyDies(t *testing.T) {
+	s := newTxnScript(t, 1)
+	owners := s.owners(s.keys[0])
+	for _, n := range s.nodes {
+		s.cut[n.id][metaID] = n != owners[0]
+	}
+	next := *s.meta.topology
+	next.Epoch++
+	s.publish(&next)
+	s.until("the owner has the epoch", func() bool { return owners[0].process.View().Topology.Epoch == next.Epoch })
+	s.call(owners[0], putRequest(s.keys[0]))
+	s.run(s.now + 20*time.Millisecond)
+	owners[0].kill(0)
+	s.call(owners[1], putRequest(s.keys[0]))
+}
