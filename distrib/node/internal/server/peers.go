@@ -95,17 +95,18 @@ func (p *peerSync) step(ctx context.Context) {
 		p.pruneRemovedNodes(v)
 	}
 	p.state.publish()
-	failed, ahead := p.failedProbe.Swap(0), p.isBehind(v, now)
-	if periodic || failed != 0 || ahead || p.hasUnseen {
-		p.contactPeers(ctx, v, failed, ahead)
+	failed, behind := p.failedProbe.Swap(0), p.isBehind(v, now)
+	if periodic || failed != 0 || behind || p.hasUnseen {
+		p.contactPeers(ctx, v, failed, behind)
 	}
 }
 
 // isBehind reports whether a peer has sent an epoch that has not arrived within watchGrace. The
 // metadata store normally delivers it, and all nodes would otherwise fetch it from peers too.
 //
-// A small cluster can afford that, so it has no grace. The peer may be the only node with the
-// topology. If it dies during an outage of the store, no other node can exceed its ballots.
+// A small cluster can afford those fetches, so it has no grace. The peer may be the only node with
+// the topology. If it dies during an outage of the store, no other node can exceed its ballots.
+// An early fetch makes that rare, but does not rule it out.
 func (p *peerSync) isBehind(v *View, now time.Time) bool {
 	if v.isSmall() {
 		return p.peerEpoch.Swap(0) > v.Topology.Epoch
@@ -121,13 +122,14 @@ func (p *peerSync) isBehind(v *View, now time.Time) bool {
 }
 
 // contactPeers scans the peers, and calls Hello if one has a newer topology, has restarted or is
-// missing. failed is a peer that has not answered a probe, or 0. The next scan retries failures.
-func (p *peerSync) contactPeers(ctx context.Context, v *View, failed uint64, isBehind bool) {
+// missing. failed is a peer that has not answered a probe, or 0. behind is the result of isBehind.
+// The next scan retries failures.
+func (p *peerSync) contactPeers(ctx context.Context, v *View, failed uint64, behind bool) {
 	members := p.gossip.Members()
 	p.recordIncarnations(v, members)
 	scan := p.scanPeers(v, members)
 	p.hasUnseen = len(scan.unseen) > 0
-	if failed == 0 && !isBehind && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
+	if failed == 0 && !behind && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
 		return
 	}
 	addrs := p.chooseContacts(v, scan, failed)
