@@ -135,7 +135,8 @@ var guarantees = []guarantee{
 		"It copies all records and registers again.", "sim TestSeeds, topology TestLossAfterStream"},
 	{"any", "any", "a node comes back while it is being removed as dead",
 		"Once it has reached a peer, the node serves no clients, even at ONE.", "topology TestRemovedDeadNodeReturns"},
-	{"any", "any", "the metadata store is unavailable", "Operations [usually](concepts.md#behavior-under-failure) continue, and nodes start from their cached topology. The topology cannot change.",
+	{"any", "any", "the metadata store is unavailable",
+		"Operations [usually](concepts.md#behavior-under-failure) continue, and nodes start from their cached topology. The topology cannot change.",
 		"sim TestSeeds, chaos TestMetadataDown"},
 }
 
