@@ -168,6 +168,7 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 		if x.onExecute != nil && a.kind == applyRequest {
 			x.onExecute(p)
 		}
+		began := w.now
 		unchecked, unnoticed := !p.canMeasure() && len(p.knownClocks()) == 1, p.unnoticedRemovals()
 		cancel := p.Service.Start(&deadlineContext{context.Background(), p, p.monotonic().Add(timeout)}, q, func(r *api.SessionResponse) {
 			if !hasTicket && usesClock() {
@@ -177,6 +178,9 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 			}
 			if x.txn != nil {
 				x.txn.onResponse(p, r)
+			}
+			if g := r.GetGet(); g != nil && x.MaxStaleness > 0 {
+				p.checkAge(x, g, began)
 			}
 			w.checkResponse(x, r)
 			a.after(w.delay(), func() {

@@ -112,6 +112,7 @@
 //     Its stored epochs and clock ceiling are at least those that the node has used; see disk.go.
 //   - A dropped tail cannot undo the end of a rebuild or of healing.
 //   - A replica answers for a key whose record and register are intact, whatever else is damaged.
+//   - The age of a read replica's copy includes the duration of its refresh; see stale.go.
 //   - Values keep their types, and each write reports a replica's number of siblings.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.

@@ -61,5 +61,21 @@ func (r *staleReader) read() {
 	r.runRead(x)
 }
 
+// checkAge checks the response to a get with a staleness bound that reached p at began. The age of
+// a copy must cover the time since the start of the latest refresh that p has completed.
+//
+// The check of the history rarely notices an age that is slightly too low. It needs a write that
+// completes during a refresh, and that the refresh misses.
+func (p *process) checkAge(x *operation, g *api.GetResponse, began time.Duration) {
+	age := time.Duration(ageOf(g))
+	if age == 0 {
+		p.lastRefresh = max(p.lastRefresh, began)
+		return
+	}
+	if least := began - p.lastRefresh; age < least {
+		p.w.history.violation(p.w, "%q: n%d reports a copy of age %s, but its latest refresh began %s before the get", x.Key, p.n.id, age, least)
+	}
+}
+
 // ageOf returns the age that g states, in the unit of check.Step. g may be nil.
 func ageOf(g *api.GetResponse) int64 { return int64(time.Duration(g.GetAgeMs()) * time.Millisecond) }
