@@ -204,17 +204,24 @@ func (x *Rewriter) adopt(c *batch, key []byte, other *register.State) error {
 
 // markRegisters sets core.Head.HasRegister for the keys of span that have a register. When it
 // restores registers, it skips the lost records, because their own restore will mark them.
+//
+// An unmarked head hides the register's value from gets. markRegisters therefore fails if an intact
+// range has an undecodable head or register. The live replica reports that entry for healing.
 func (x *Rewriter) markRegisters(span damage.Span) error {
-	records := x.raw
+	records, registers := x.raw, x.live
 	if x.space == core.SpaceRegister {
-		records = x.live
+		records, registers = x.live, x.raw
 	}
-	return x.raw.store.scanSeparate(span, func(_ uint64, key, _ []byte, s *register.State) error {
+	var failed error // a scan of x.raw ignores damage.ErrUndecodable
+	err := registers.store.scanSeparate(span, func(_ uint64, key, _ []byte, s *register.State) error {
 		if !s.HasValue() || (records == x.live && x.lostRecords.Has(key)) {
 			return nil
 		}
-		return records.markRegister(key)
+		err := records.markRegister(key)
+		failed = cmp.Or(failed, err)
+		return err
 	})
+	return cmp.Or(err, failed)
 }
 
 func (r *Replica) markRegister(key []byte) error {

@@ -66,6 +66,7 @@ func TestQuarantineDropsDigests(t *testing.T) {
 		require.ErrorIs(t, err, core.ErrDamaged)
 
 		lost := s.opts.Store.Lost().Records
+		require.NoError(t, s.opts.Store.SetLost(damage.Lost{Records: lost})) // healing restores the registers first
 		require.NoError(t, s.Data.Rewriter(s.opts.Store.Unguarded(), core.SpaceData, lost).Rewrite(lost[0], nil, false))
 		require.NoError(t, errors.Join(s.opts.Store.SetLost(damage.Lost{}), s.Data.Digests.Update(unpaced)))
 		want, err := replica.New(replica.Options{Store: s.opts.Store, Prefix: core.DataPrefix()}).Digests.RangeHashes(q)

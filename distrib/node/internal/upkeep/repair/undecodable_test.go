@@ -155,6 +155,52 @@ func TestLossOfUndecodableEntries(t *testing.T) {
 	}
 }
 
+// A get consults a register only if the key's head says that it has one. Healing must therefore not
+// restore one of the two while it cannot decode the other.
+func TestHealingBesideUndecodableEntries(t *testing.T) {
+	for seed := range uint64(testenv.Size(20, 100)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			c := newCluster(t, 3)
+			n, peer := c.start(1), c.start(2)
+			owners := []*node{n, peer, c.start(3)}
+			lost, acceptors := damage.Lost{Records: damage.AllKeys()}, owners
+			if rng.IntN(2) == 0 { // n also misses the accepts
+				lost, acceptors = damage.Lost{Registers: damage.AllKeys()}, owners[1:]
+			}
+			var keys [][]byte
+			for i := range 20 {
+				ns := core.Namespace{Name: "name", Ordered: i%2 == 0}
+				key := ns.Stored(fmt.Append(nil, "p/", i))
+				keys = append(keys, key)
+				for _, o := range owners {
+					o.overwrite(t, key, 1, []byte("v"))
+				}
+				for _, a := range acceptors {
+					require.NoError(t, a.Data.Copier.AdoptPage([]core.PageEntry{{Key: key, Register: register.AppendState(nil, registerAt(2))}}))
+				}
+			}
+			require.NoError(t, n.indexVersions(t.Context()))
+			n.garble(t, rng, 1<<rng.IntN(4))
+			require.NoError(t, n.opts.Store.SetLost(lost))
+			acceptLoss := rng.IntN(2) == 0
+			for round := 0; n.heal(t.Context(), acceptLoss) != nil; round++ {
+				require.Less(t, round, 4)
+			}
+
+			for _, key := range keys {
+				get := &core.ReadRequest{Key: key, OmitValues: true, Acceptor: core.AcceptorRequired}
+				want, err := peer.Data.Answer(get)
+				require.NoError(t, err)
+				if got, err := n.Data.Answer(get); !errors.Is(err, damage.ErrUndecodable) { // some entries are still unhealed
+					require.NoError(t, err)
+					require.Equal(t, want, got, "%q", key)
+				}
+			}
+		})
+	}
+}
+
 // garbleRecord makes the head of key undecodable.
 func (n *node) garbleRecord(t *testing.T, key []byte) {
 	op := core.Op{Key: core.HeadKey(core.DataPrefix(), ring.TokenOf(key).Hi, key), Value: []byte{0xff}}
