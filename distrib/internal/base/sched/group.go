@@ -51,7 +51,7 @@ func (w *WaitGroup) Wait(s Scheduler) {
 type Group struct {
 	s       Scheduler
 	cancel  context.CancelCauseFunc
-	slots   chan struct{} // holds one element for each goroutine that may still start
+	slots   Semaphore
 	running WaitGroup
 	failed  sync.Once
 	err     error
@@ -60,17 +60,14 @@ type Group struct {
 // NewGroup returns a Group that runs at most limit goroutines at once, where limit is at least 1.
 // The returned context is canceled when one of them fails or Wait returns.
 func NewGroup(ctx context.Context, s Scheduler, limit int) (*Group, context.Context) {
-	g := &Group{s: s, slots: make(chan struct{}, limit)}
-	for range limit {
-		g.slots <- struct{}{}
-	}
+	g := &Group{s: s, slots: NewSemaphore(s, limit)}
 	ctx, g.cancel = context.WithCancelCause(ctx)
 	return g, ctx
 }
 
 // Go runs f concurrently. It first blocks while the limit is reached.
 func (g *Group) Go(f func() error) {
-	_ = g.s.Wait(context.Background(), g.slots, Forever) // this context is never done
+	_ = g.slots.Acquire(context.Background()) // this context is never done
 	g.running.Go(g.s, func() {
 		if err := f(); err != nil {
 			g.failed.Do(func() {
@@ -78,7 +75,7 @@ func (g *Group) Go(f func() error) {
 				g.cancel(err)
 			})
 		}
-		g.slots <- struct{}{}
+		g.slots.Release()
 	})
 }
 

@@ -10,18 +10,12 @@ import (
 // mergeConcurrency small records at a time, and one large record or range. A nil *Limits limits
 // nothing.
 type Limits struct {
-	scheduler    sched.Scheduler
-	small, large chan struct{} // each holds its free permits
+	small, large sched.Semaphore
 }
 
 // NewLimits returns limits whose users wait through s.
 func NewLimits(s sched.Scheduler) *Limits {
-	l := &Limits{scheduler: s, small: make(chan struct{}, mergeConcurrency), large: make(chan struct{}, 1)}
-	for range mergeConcurrency {
-		l.small <- struct{}{}
-	}
-	l.large <- struct{}{}
-	return l
+	return &Limits{small: sched.NewSemaphore(s, mergeConcurrency), large: sched.NewSemaphore(s, 1)}
 }
 
 // Run calls f once there is room for records of the given size. It fails without calling f if ctx
@@ -34,9 +28,9 @@ func (l *Limits) Run(ctx context.Context, bytes int64, f func() error) error {
 	if bytes > largeRecordBytes {
 		permits = l.large
 	}
-	if err := l.scheduler.Wait(ctx, permits, sched.Forever); err != nil {
+	if err := permits.Acquire(ctx); err != nil {
 		return err
 	}
-	defer func() { permits <- struct{}{} }()
+	defer permits.Release()
 	return f()
 }

@@ -23,8 +23,8 @@ import (
 const nodesPerRetryTick, maxRepairRetryTicks = 8, 15
 
 // A range is narrow if it spans at most eight dirty slots. Its repair mostly waits for round trips,
-// so a node runs several at once. While it serves clients, it runs only as many as a rebuild does.
-const narrowTokens, idleNarrowConcurrency = ring.ChunkTokens / 128, 16
+// so a node runs several at once. The more of its time it serves clients, the fewer it runs.
+const narrowTokens, narrowConcurrency = ring.ChunkTokens / 128, 16
 
 var wholeRing = ring.Span{Last: math.MaxUint64}
 
@@ -173,7 +173,7 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 		limits = antientropy.NewLimits(s.sched)
 		var narrow []ring.Span
 		narrow, chunks = splitByWidth(chunks)
-		s.forEachRange(ctx, narrow, s.narrowConcurrency(), repair)
+		s.forEachRange(ctx, narrow, narrowConcurrency, s.limitWhileBusy(ctx, repair))
 	}
 	s.forEachRange(ctx, chunks, concurrency, repair)
 	finished := ctx.Err() == nil
@@ -196,11 +196,19 @@ func splitByWidth(ranges []ring.Span) (narrow, wide []ring.Span) {
 	return narrow, wide
 }
 
-func (s *Repairer) narrowConcurrency() int {
-	if isBusy := s.opts.Copies.Busy; isBusy != nil && isBusy() {
-		return transfer.Concurrency
+// limitWhileBusy wraps repair. Of the calls that start while the node serves clients, at most
+// transfer.Concurrency run at once. Each call checks the load, because a pass can take minutes.
+func (s *Repairer) limitWhileBusy(ctx context.Context, repair func(ring.Span)) func(ring.Span) {
+	permits := sched.NewSemaphore(s.sched, transfer.Concurrency)
+	return func(r ring.Span) {
+		if isBusy := s.opts.Copies.Busy; isBusy != nil && isBusy() {
+			if permits.Acquire(ctx) != nil {
+				return // the range stays dirty
+			}
+			defer permits.Release()
+		}
+		repair(r)
 	}
-	return idleNarrowConcurrency
 }
 
 // forEachRange calls repair for ascending ranges until ctx is done. It works on up to concurrency

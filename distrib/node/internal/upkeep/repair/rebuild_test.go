@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -20,6 +22,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
@@ -241,4 +244,47 @@ func TestRebuildSkipsPeerWithoutReserve(t *testing.T) {
 	full.Disk, disk.Full = fullDisk{}, true
 	s.tryRebuild(t.Context(), recovery.RebuildFromLive)
 	require.Equal(t, recovery.RebuildNone, s.state().Rebuild)
+}
+
+// distantNode delays each comparison with node 2 by a second, and counts those in flight.
+type distantNode struct {
+	core.Transport
+	inFlight atomic.Int64
+}
+
+func (d *distantNode) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if to == 2 {
+		d.inFlight.Add(1)
+		defer d.inFlight.Add(-1)
+		time.Sleep(time.Second)
+	}
+	return d.Transport.RangeHashes(ctx, to, r)
+}
+
+func TestRepairConcurrencyFollowsLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		s, peer := c.start(1), &distantNode{Transport: c}
+		var busy atomic.Bool
+		s.opts.Transport, s.opts.Copies.Busy = peer, busy.Load
+		const slots = 1024
+		for i := range uint64(slots) {
+			require.NoError(t, s.opts.Dirty.MarkRange(antientropy.SlotOf(math.MaxUint64/slots*i)))
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var pass sync.WaitGroup
+		defer pass.Wait()
+		defer cancel()
+		pass.Go(func() { s.repairDirty(ctx, []ring.Span{wholeRing}, recovery.RebuildNone) })
+		for _, isBusy := range []bool{true, false, true} {
+			busy.Store(isBusy)
+			synctest.Sleep(10 * time.Second)
+			require.EqualValues(t, map[bool]int{true: transfer.Concurrency, false: narrowConcurrency}[isBusy], peer.inFlight.Load())
+		}
+
+		dirty := s.opts.Dirty.Count()
+		cancel()
+		pass.Wait()
+		require.GreaterOrEqual(t, s.opts.Dirty.Count(), dirty-transfer.Concurrency, "the ranges that were waiting stay dirty")
+	})
 }
