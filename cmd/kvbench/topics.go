@@ -158,7 +158,8 @@ const missionHelp = `kvbench cluster --scenario mission measures p99 latency wit
 during node failures and under overload. It starts three nodes with 256 MiB each, and
 writes a million values of 1,000 bytes. In each step, 256 clients then send operations
 for 15 s, on a fixed schedule. Keys are chosen uniformly, and 80 % of the operations
-are gets. A run takes about 30 minutes and 5 GB of disk.
+are gets. A pause of 15 s follows an overload, because load shedding outlasts it. A run
+takes about 30 minutes and 5 GB of disk.
 
 Except for the overloads, each step runs at 1,000 operations per second in total, and
 then with the suffix -3x at 3,000. In the project's goal, each node has its own
@@ -199,9 +200,9 @@ at that rate, so --rate 1000 measures only the mission's load. --start, --memory
 run healthy, killed, paused and restarted.
 
 With --reuse, a run starts from the data that an earlier one has kept in --dir. The
-first put of each key then has no causal context, and only the new writes are checked
-for loss. The data of a run that fails or has linearizable steps is not reused, so
-leave those steps out with --phases.`
+first put of each key then has no causal context, and the other keys only need to be
+present and intact. The data of a run that fails or has linearizable steps is not
+reused, so leave those steps out with --phases.`
 
 const upkeepHelp = `kvbench cluster --scenario upkeep shows whether the cost of a routine event follows
 the changes or the stored data. It starts three nodes with 256 MiB each, and writes

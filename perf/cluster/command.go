@@ -311,10 +311,10 @@ func (m *engineBench) job() loadgen.Job {
 	}
 	if m.cfg.Scenario != "" { // earlier generators may have written the keys
 		job.BaseVersion = uint64(time.Now().UnixMicro())
+		job.Filled = m.result.Reused
 	}
 	if m.cfg.Scenario == upkeep {
 		job.LinearizableEvery = linearizableEvery
-		job.Filled = m.result.Reused
 	}
 	if m.cfg.Partition {
 		job.Namespace = partitionNamespace

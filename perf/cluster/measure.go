@@ -224,7 +224,11 @@ func (m *engineBench) overwriteAll(ctx context.Context) (*int64, error) {
 
 // record prints a progress line and adds a step to the results.
 func (m *engineBench) record(measured stepResult) {
-	m.progressf("  %-9s %-8s %s/s, p99 %s\n", measured.Name, m.result.Engine, cli.Count(int64(measured.Throughput)), cli.Seconds(measured.mainLatency().P99))
+	summary := fmt.Sprintf("%s/s, p99 %s", cli.Count(int64(measured.Throughput)), cli.Seconds(measured.mainLatency().P99))
+	if n := measured.Failed + measured.Unknown; n > 0 {
+		summary += fmt.Sprintf(", %s errors", cli.Count(n))
+	}
+	m.progressf("  %-9s %-8s %s\n", measured.Name, m.result.Engine, summary)
 	m.result.Steps = append(m.result.Steps, measured)
 }
 

@@ -115,6 +115,9 @@ func (m *engineBench) runMission(ctx context.Context) error {
 		if err := m.runAtAllRates(ctx, s); err != nil {
 			return err
 		}
+		if err := m.awaitEndOfShedding(ctx); err != nil {
+			return err
+		}
 		if s.event != nil {
 			unverified = len(m.result.Steps) - 1
 		}
@@ -172,6 +175,15 @@ func (m *engineBench) useKeys(ctx context.Context, keys missionKeys) error {
 // They would otherwise slow the next step.
 func (m *engineBench) settle(ctx context.Context) error {
 	return sleep(ctx, 2*m.cfg.Duration)
+}
+
+// awaitEndOfShedding pauses for the time of one step if the last step had failures. Clients and
+// nodes shed load for several seconds after an overload, which would count against the next step.
+func (m *engineBench) awaitEndOfShedding(ctx context.Context) error {
+	if steps := m.result.Steps; len(steps) == 0 || steps[len(steps)-1].Failed == 0 {
+		return nil
+	}
+	return sleep(ctx, m.cfg.Duration)
 }
 
 // runAtAllRates measures a step at the configured rate, or else at the mission's load and at three
