@@ -158,8 +158,8 @@ const missionHelp = `kvbench cluster --scenario mission measures p99 latency wit
 during node failures and under overload. It starts three nodes with 256 MiB each, and
 writes a million values of 1,000 bytes. In each step, 256 clients then send operations
 for 15 s, on a fixed schedule. Keys are chosen uniformly, and 80 % of the operations
-are gets. A pause of 15 s follows an overload, because load shedding outlasts it. A run
-takes about 30 minutes and 5 GB of disk.
+are gets. A pause of 15 s follows a step with failures, so that load shedding can end.
+A run takes about 35 minutes and 5 GB of disk.
 
 Except for the overloads, each step runs at 1,000 operations per second in total, and
 then with the suffix -3x at 3,000. In the project's goal, each node has its own
