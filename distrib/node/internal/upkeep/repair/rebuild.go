@@ -23,7 +23,7 @@ import (
 const nodesPerRetryTick, maxRepairRetryTicks = 8, 15
 
 // A range is narrow if it spans at most eight dirty slots. Its repair mostly waits for round trips,
-// so a node runs several at once. The more of its time it serves clients, the fewer it runs.
+// so a node runs several at once. limitWhileBusy lowers that number while the node serves clients.
 const narrowTokens, narrowConcurrency = ring.ChunkTokens / 128, 16
 
 var wholeRing = ring.Span{Last: math.MaxUint64}
