@@ -22,7 +22,10 @@ const blobLoadValueBytes = 8000
 func newBlobLoad(t *testing.T, order []int, files int) blobLoad {
 	fs := vfs.NewMem()
 	fs.SetDirect(4096)
-	db, err := Open("db", &Options{FS: fs, MemoryBudget: 256 << 20, Sync: SyncNone, VerifyRate: -1})
+	o := &Options{FS: fs, MemoryBudget: 256 << 20, Sync: SyncNone, VerifyRate: -1}
+	// The readahead limit follows the cache, which otherwise grows once the writes have ended.
+	o.tuning.cacheBytes = 128 << 20
+	db, err := Open("db", o)
 	require.NoError(t, err)
 	t.Cleanup(func() { db.Close() })
 	db.scheduler.PauseCompactions()
