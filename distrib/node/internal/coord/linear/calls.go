@@ -38,7 +38,7 @@ type paxosCall struct {
 	outstanding int       // attempts without a reply
 	sent        bool      // a failed attempt may have reached the owner
 	preempted   bool      // the owner has promised a higher ballot
-	// refusals counts consecutive rejected attempts.
+	// refusals counts consecutive attempts that were rejected, or that failed in this node's store.
 	refusals int
 }
 
@@ -348,6 +348,9 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 		return
 	case errors.Is(err, core.ErrRefused):
 		call.state = coordinator.Refused
+		call.refusals++
+	case s.Node == kp.c.Self: // the store has failed, possibly after it applied the request
+		call.sent = true
 		call.refusals++
 	default:
 		call.sent, call.refusals = true, 0

@@ -129,6 +129,24 @@ func TestFirstOwnerCannotStoreEpoch(t *testing.T) {
 	require.Zero(t, s.coverage[Situation{"availability", "served after the faults were held"}])
 }
 
+// TestFullFirstOwnerWithCutLink checks that a first owner with a full disk gives up early if it
+// needs its own vote. The two other owners have a quorum.
+func TestFullFirstOwnerWithCutLink(t *testing.T) {
+	for _, left := range []space{reserveOnly, noSpace} {
+		s := newScript(t, core.SyncNow)
+		s.modes[string(s.key)] = linearOnly
+		s.a.space = left
+		s.cut[s.a.id][s.c.id] = true
+		s.cut[s.c.id][s.a.id] = true
+		s.run(s.now + 10*time.Second)
+		s.startTrial(s.addClient(), s.key, s.b, func() {})
+		s.awaitTrial()
+		require.Empty(t, s.history.violations)
+		require.NotZero(t, s.coverage[Situation{"availability", "served"}])
+		require.Zero(t, s.coverage[Situation{"availability", "served after the faults were held"}])
+	}
+}
+
 // Only one owner learns a topology before the metadata store fails. It uses that epoch in a ballot,
 // and dies. The other owners need the topology to exceed the ballot.
 func TestOnlyNodeWithLatestTopologyDies(t *testing.T) {
