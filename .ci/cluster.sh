@@ -7,7 +7,7 @@ net=127.$((RANDOM % 200 + 20)).$((RANDOM % 250))
 flags=()           # for the nodes; @ stands for a node's IP address
 await_seconds=3600 # the timeout of await
 declare -A pid
-unset CAMBIUM_CA CAMBIUM_CERT CAMBIUM_KEY CAMBIUM_NAMESPACE
+unset CAMBIUM_CA CAMBIUM_CERT CAMBIUM_KEY CAMBIUM_NAMESPACE CAMBIUM_ENCRYPTION_KEY
 
 clean_up() {
   local status=$?

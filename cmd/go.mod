@@ -3,6 +3,7 @@ module github.com/cambiumdb/cambium/cmd
 go 1.27.0
 
 require (
+	filippo.io/hpke v0.4.0 // indirect
 	github.com/DataDog/zstd v1.5.7 // indirect
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0 // indirect
 	github.com/RaduBerinde/axisds v0.1.0 // indirect
@@ -113,6 +114,7 @@ require (
 )
 
 require (
+	filippo.io/age v1.4.0
 	github.com/cambiumdb/cambium v0.3.0
 	github.com/cambiumdb/cambium/distrib v0.3.0
 	github.com/cambiumdb/cambium/distrib/node v0.3.0

@@ -217,7 +217,7 @@ func TestIncrementalBackup(t *testing.T) {
 	require.Contains(t, old.problems("n1"), "backup_old")
 	resumed := old.backUp(store)
 	require.Less(t, resumed.NewBytes, resumed.StoredBytes/2)
-	list, err := List(ctx, store)
+	list, err := List(ctx, store, nil)
 	require.NoError(t, err)
 	require.Equal(t, []Info{resumed}, list)
 	require.Zero(t, old.backUp(store).NewBytes)

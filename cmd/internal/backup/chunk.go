@@ -33,12 +33,15 @@ type chunk struct {
 	Index object `json:"index,omitzero"` // release 0.2.0 wrote none
 
 	isIndex bool
+	secret  *secretKey
 }
 
 func (c chunk) hasIndex() bool { return c.Index != object{} }
 
 // index returns the chunk that has the records of c without their siblings.
-func (c chunk) index() chunk { return chunk{Backup: c.Backup, object: c.Index, isIndex: true} }
+func (c chunk) index() chunk {
+	return chunk{Backup: c.Backup, object: c.Index, isIndex: true, secret: c.secret}
+}
 
 func (c chunk) file() string {
 	if c.Backup == "" {
@@ -57,9 +60,9 @@ func (c chunk) name() string {
 // damageMark returns the name of the empty object that keeps Create from reusing c.
 func (c chunk) damageMark() string { return damagedDir + "/" + c.file() }
 
-// writeChunk stores records and their index for the backup with the given ID.
-func writeChunk(ctx context.Context, store Store, backup string, records []*api.BackupRecord) (chunk, error) {
-	c := chunk{Backup: backup}
+// writeChunk stores records and their index for the backup with the given ID and key.
+func writeChunk(ctx context.Context, store Store, backup string, k *secretKey, records []*api.BackupRecord) (chunk, error) {
+	c := chunk{Backup: backup, secret: k}
 	if err := c.write(ctx, store, records); err != nil {
 		return chunk{}, err
 	}
@@ -88,7 +91,11 @@ func (c *chunk) write(ctx context.Context, store Store, records []*api.BackupRec
 	if err != nil {
 		return err
 	}
-	stored, err := zstd.Compress(nil, raw, 0, nil)
+	compressed, err := zstd.Compress(nil, raw, 0, nil)
+	if err != nil {
+		return err
+	}
+	stored, err := c.secret.encrypt(compressed)
 	if err != nil {
 		return err
 	}
@@ -121,13 +128,23 @@ func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, erro
 	if err != nil {
 		return nil, err
 	}
-	var m api.BackupChunk
-	raw, err := zstd.DecompressFrames(nil, stored, int(c.Bytes))
-	if err == nil {
-		err = proto.Unmarshal(raw, &m)
-	}
+	records, err := c.decode(stored)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, c.name(), err)
 	}
-	return m.Records, nil
+	return records, nil
+}
+
+func (c chunk) decode(stored []byte) ([]*api.BackupRecord, error) {
+	compressed, err := c.secret.decrypt(stored)
+	if err != nil {
+		return nil, err
+	}
+	raw, err := zstd.DecompressFrames(nil, compressed, int(c.Bytes))
+	if err != nil {
+		return nil, err
+	}
+	var m api.BackupChunk
+	err = proto.Unmarshal(raw, &m)
+	return m.Records, err
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -112,8 +113,15 @@ func (b *creation) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := b.checkKeys(ctx, refs); err != nil {
+		return err
+	}
 	m.Format, m.State, m.ID = formatVersion, Incomplete, newID(m.Start, refs)
-	if err := b.store.Put(ctx, marker(m.ID).name(), []byte(m.ClusterID)); err != nil {
+	if len(b.opts.Keyring) > 0 {
+		m.secret = b.opts.Keyring[0]
+		m.EncryptionKey = m.secret.id
+	}
+	if err := marker(m.ID).write(ctx, b.store, m.secret, m.ClusterID); err != nil {
 		return err
 	}
 	// Prune keeps the base only if it is chosen after the marker exists.
@@ -121,18 +129,33 @@ func (b *creation) begin(ctx context.Context) error {
 		return err
 	}
 	for i := len(refs) - 1; i >= 0 && !b.opts.Full; i-- {
-		base, err := refs[i].load(ctx, b.store)
-		if errors.Is(err, ErrDamaged) {
+		base, err := refs[i].load(ctx, b.store, b.opts.Keyring)
+		if errors.Is(err, ErrDamaged) || errors.Is(err, ErrEncryptionKey) {
 			b.opts.Warn(fmt.Sprintf("not building on backup %s: %v", refs[i].id, err))
 		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if err == nil && base.ClusterID == m.ClusterID && base.Format == formatVersion {
+		if err == nil && base.ClusterID == m.ClusterID && base.Format == formatVersion && base.secret == m.secret {
 			m.Shards = base.Shards
 			break
 		}
 	}
 	return m.save(ctx, b.store)
+}
+
+// checkKeys returns an error that matches ErrEncryptionKey unless the keyring has the key of the
+// newest intact manifest. The lost key of an older backup does not prevent a new one. An empty
+// keyring must match all manifests, so that a single unencrypted one cannot turn encryption off.
+func (b *creation) checkKeys(ctx context.Context, refs []manifestRef) error {
+	for _, ref := range slices.Backward(refs) {
+		switch _, err := ref.load(ctx, b.store, b.opts.Keyring); {
+		case err == nil && len(b.opts.Keyring) > 0:
+			return nil
+		case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO):
+			return err
+		}
+	}
+	return nil
 }
 
 // newID returns the ID of a backup. It sorts after those in earlier even if a clock was wrong.
@@ -287,7 +310,9 @@ func (b *creation) updateShard(ctx context.Context, i int, base [][]chunk, reusa
 // copyShard stores the current content of shard i, built on base.
 func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
 	first := uint64(i) * shardTokens
-	copier := shardCopier{store: b.store, backup: b.manifest.ID, chunkBytes: chunkBytes, first: first, last: first + (shardTokens - 1)}
+	copier := shardCopier{
+		store: b.store, backup: b.manifest.ID, secret: b.manifest.secret, chunkBytes: chunkBytes, first: first, last: first + (shardTokens - 1),
+	}
 	copier.export = func(q *api.ExportRequest, done tally) (page *api.ExportResponse, err error) {
 		b.meter.set(i, done, binary.BigEndian.Uint64(q.From)-first)
 		q.ClusterId = b.manifest.ClusterID
@@ -344,7 +369,7 @@ func (b *creation) finish(ctx context.Context) {
 // removePartials deletes the partial manifests of this backup and of the cluster's earlier ones.
 func (b *creation) removePartials(ctx context.Context) error {
 	m := &b.manifest
-	list, err := listBackups(ctx, b.store, nil)
+	list, err := listBackups(ctx, b.store, b.opts.Keyring, nil)
 	for _, other := range list {
 		if other.ID == m.ID || (other.State == Incomplete && other.ClusterID == m.ClusterID && other.ID < m.ID) {
 			err = cmp.Or(err, b.store.Delete(ctx, manifestRef{id: other.ID}.name()))

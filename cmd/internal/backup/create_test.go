@@ -48,7 +48,7 @@ func TestCreateCopiesOnlyChanges(t *testing.T) {
 		return nil
 	}})
 	require.EqualValues(t, len(keys), info.Keys)
-	m, err := choose(ctx, store, "")
+	m, err := choose(ctx, store, nil, "")
 	require.NoError(t, err)
 	written := slices.DeleteFunc(m.chunks(), func(c chunk) bool { return c.isIndex || c.Backup != info.ID })
 	require.Len(t, written, 1)
@@ -90,7 +90,7 @@ func TestCreateExportsFullyInDoubt(t *testing.T) {
 	} {
 		store := memStore{}
 		c.backUp(store.locked())
-		m, err := choose(ctx, store, "")
+		m, err := choose(ctx, store, nil, "")
 		require.NoError(t, err)
 		i := slices.IndexFunc(m.Shards[:], func(s shard) bool { return s.Keys > 0 })
 		spoil(store, m, &m.Shards[i].Layers[0][0])

@@ -56,6 +56,16 @@
 // damaged or lacks an intact index. It reads chunks only to merge layers, which keeps a shard
 // within maxLayers and maxSpaceFactor. A restore needs no index, so release 0.2.0 can restore these
 // backups.
+//
+// # Encryption
+//
+// With Options.Keyring, chunks, indexes and markers are age files (https://age-encryption.org/v1).
+// The hash in a name is that of the ciphertext, so it cannot confirm a guess of the content. A
+// manifest is encrypted too, and has an HMAC whose key derives from the secret key. The manifest
+// lists the hashes, so its HMAC authenticates the whole backup.
+//
+// A backup builds only on one with the same key. The first backup with a new key is therefore full,
+// and no later one needs the old key.
 package backup
 
 import (
@@ -69,13 +79,18 @@ var (
 	// ErrNoBackup means that the store has no complete backup that matches the request, or that the
 	// request is ambiguous.
 	ErrNoBackup = errors.New("no usable backup")
+	// ErrEncryptionKey means that Options.Keyring lacks the key of a backup, or that it has keys
+	// although the backup is not encrypted.
+	ErrEncryptionKey = errors.New("wrong or missing encryption key")
 	// ErrSelection means that Options.Selection does not fit the backup.
 	ErrSelection = errors.New("invalid selection")
 )
 
 // Options configures Create, Verify, Restore and Prune. The zero value is valid.
 type Options struct {
-	// Full makes Create store all keys, without reading or reusing an earlier backup.
+	// Keyring encrypts and decrypts the backups.
+	Keyring Keyring
+	// Full makes Create store all keys, without reusing an earlier backup.
 	Full bool
 	// AcceptLoss makes Restore leave out the keys that damaged chunks may have had, instead of
 	// failing. It never restores an older value in their place.

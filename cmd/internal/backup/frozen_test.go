@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -19,15 +20,25 @@ type frozenBackup struct {
 	ID          string
 	Contents    []string
 	LockVersion uint64
+	Secrets     []string // if there are any, the backup is encrypted and in the subdirectory encrypted
 }
 
-// TestFrozenBackups restores a full and an incremental backup of every release.
+func (b frozenBackup) store(dir string) Store {
+	if len(b.Secrets) > 0 {
+		return Dir(filepath.Join(dir, "encrypted"))
+	}
+	return Dir(dir)
+}
+
+// TestFrozenBackups restores a full and an incremental backup of every release, and an encrypted
+// one of the releases after 0.3.0.
 func TestFrozenBackups(t *testing.T) {
 	t.Parallel()
 	testenv.FrozenDir(t, "backup", writeFrozenBackups, func(t *testing.T, dir string, backups []frozenBackup) {
 		for _, want := range backups {
 			c := newTestCluster(t, 1)
-			require.NoError(t, c.restore(Dir(dir), want.ID))
+			_, err := Restore(t.Context(), c.client(""), want.store(dir), want.ID, withKeys(t, want.Secrets...))
+			require.NoError(t, err)
 			require.Equal(t, want.Contents, c.describe())
 			lost, err := c.client("locks").PutIfAbsent(t.Context(), []byte("lock"), nil, client.SwapOptions{})
 			require.NoError(t, err)
@@ -61,11 +72,18 @@ func writeFrozenBackups(t *testing.T, dir string) []frozenBackup {
 	must(kv.Put(ctx, []byte("ttl"), nil, client.PutOptions{Expires: time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)}))
 	lock, err := c.client("locks").PutIfAbsent(ctx, []byte("lock"), []byte("holder"), client.SwapOptions{})
 	require.NoError(t, err)
-	full := frozenBackup{c.backUp(Dir(dir)).ID, c.describe(), lock.Version}
+	backUp := func(secrets ...string) frozenBackup {
+		b := frozenBackup{Contents: c.describe(), LockVersion: lock.Version, Secrets: secrets}
+		info, err := Create(ctx, kv, b.store(dir), withKeys(t, secrets...))
+		require.NoError(t, err)
+		b.ID = info.ID
+		return b
+	}
+	full := backUp()
 
 	must(c.client("ordered").Put(ctx, []byte("p/a"), []byte("changed"), client.PutOptions{}))
 	must(c.client("ordered").Delete(ctx, []byte("p/b"), client.DeleteOptions{}))
-	return []frozenBackup{full, {c.backUp(Dir(dir)).ID, c.describe(), lock.Version}}
+	return []frozenBackup{full, backUp(), backUp(newSecret(t))}
 }
 
 // describe returns a line for each namespace and each sibling.

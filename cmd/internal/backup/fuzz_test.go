@@ -2,6 +2,7 @@ package backup
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -19,6 +20,9 @@ func FuzzObjects(f *testing.F) {
 	require.NoError(f, err)
 	f.Add(seed)
 	f.Add([]byte(`{"format":3,"id":"1","state":"complete","shards":[{"layers":[[{"sha256":"a","bytes":1,"index":{"sha256":"b"}}]]}]}`))
+	f.Add([]byte(`{"format":4,"age":"YWdlLWVuY3J5cHRpb24ub3JnL3YxCg==","hmac":""}`))
+	keys, err := ParseKeyring(strings.NewReader(newSecret(f)))
+	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		stored, err := zstd.Compress(nil, b, 0, nil)
 		require.NoError(t, err)
@@ -27,6 +31,7 @@ func FuzzObjects(f *testing.F) {
 		file, _ := json.Marshal(manifestFile{hashOf(b), b}) // nil unless b is JSON
 		store := memStore{c.name(): stored, c.index().name(): stored, manifestRef{"1", true}.name(): file}
 		_, _ = Verify(t.Context(), store, "", Options{}) // must not panic
+		_, _ = Verify(t.Context(), store, "", Options{Keyring: keys})
 
 		var totals shard
 		r, err := readShard(t.Context(), store, exportOrder, [][]chunk{{c}, {c.index()}}, nil)

@@ -67,7 +67,7 @@ func describeNoMatch(s Selection, damaged bool) string {
 // without them. problem is the first damage that was found.
 func (r *restoration) inspectDamaged(ctx context.Context, shards []int, problem error) (*Loss, error) {
 	m := r.manifest
-	if _, err := (manifestRef{m.ID, true}).load(ctx, r.store); errors.Is(err, fs.ErrNotExist) {
+	if _, err := (manifestRef{m.ID, true}).load(ctx, r.store, r.opts.Keyring); errors.Is(err, fs.ErrNotExist) {
 		return nil, errDeleted
 	}
 	var chunks []chunk

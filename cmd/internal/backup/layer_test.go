@@ -175,7 +175,7 @@ func TestChoose(t *testing.T) {
 		require.NoError(t, (&manifest{Format: format, ID: id, State: state, ClusterID: cluster}).save(ctx, store))
 	}
 	chosen := func(id string) string {
-		m, err := choose(ctx, store, id)
+		m, err := choose(ctx, store, nil, id)
 		if err != nil {
 			return err.Error()
 		}
@@ -196,6 +196,6 @@ func TestChoose(t *testing.T) {
 	require.Contains(t, chosen(""), "holds the incomplete backup 3", "no older backup replaces a damaged one")
 	add("4", "b", Complete, 1)
 	require.Contains(t, chosen(""), "select one with --id")
-	add("5", "b", Complete, formatVersion+1)
+	add("5", "b", Complete, encryptedFormat+1)
 	require.Contains(t, chosen("5"), "use a newer kvctl")
 }

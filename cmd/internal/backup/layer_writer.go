@@ -13,6 +13,7 @@ import (
 type layerWriter struct {
 	store      Store
 	backup     string // ID of the backup
+	secret     *secretKey
 	chunkBytes int
 	// stored is called with each chunk once it is in the store and in the result of layers.
 	stored func(chunk) error
@@ -45,7 +46,7 @@ func (w *layerWriter) flush(ctx context.Context) error {
 	if len(w.pending) == 0 {
 		return nil
 	}
-	c, err := writeChunk(ctx, w.store, w.backup, w.pending)
+	c, err := writeChunk(ctx, w.store, w.backup, w.secret, w.pending)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func TestRestoreDamagedBackup(t *testing.T) {
 	old.putKeys(300, "v")
 	old.backUp(store)
 	files := chunkFiles(t, store)
-	m, err := choose(ctx, store, "")
+	m, err := choose(ctx, store, nil, "")
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(store.path(m.chunks()[0].name()))) // in the first shard
 	require.ErrorIs(t, c.restore(store, ""), ErrDamaged)

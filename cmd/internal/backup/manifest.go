@@ -2,8 +2,6 @@ package backup
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,7 +15,7 @@ import (
 )
 
 const (
-	formatVersion = 3
+	formatVersion = 3 // 4 is encryptedFormat
 	// shardCount is part of the format. A shard is the unit of parallelism, and of resuming a
 	// restore.
 	shardCount  = 32
@@ -35,6 +33,7 @@ const (
 	Complete   State = "complete"
 	Incomplete State = "incomplete" // in progress or interrupted
 	Damaged    State = "damaged"
+	Locked     State = "locked" // the keyring lacks its key
 )
 
 // Info describes a backup. It is stored as JSON.
@@ -56,7 +55,9 @@ type Info struct {
 	// MayLackHintedWrites means that so many nodes were unavailable that the backup may lack QUORUM
 	// writes that a fallback helped to acknowledge.
 	MayLackHintedWrites bool `json:"may_lack_hinted_writes,omitempty"`
-	// Problems describes the damage, if State is Damaged.
+	// EncryptionKey holds the last characters of the public key, if the backup is encrypted.
+	EncryptionKey string `json:"encryption_key,omitempty"`
+	// Problems describes the damage if State is Damaged, and otherwise a key that is missing.
 	Problems []string `json:"problems,omitempty"`
 }
 
@@ -67,6 +68,20 @@ type manifest struct {
 	Namespaces   []namespace       `json:"namespaces"`
 	VersionFloor uint64            `json:"version_floor"`
 	Shards       [shardCount]shard `json:"shards"`
+
+	secret *secretKey // encrypts the manifest and all of its chunks
+}
+
+// setKey sets the key of m and of its chunks.
+func (m *manifest) setKey(k *secretKey) {
+	m.secret = k
+	for _, s := range m.Shards {
+		for _, layer := range s.Layers {
+			for i := range layer {
+				layer[i].secret = k
+			}
+		}
+	}
 }
 
 // namespace is a namespace of the cluster at the end of the backup.
@@ -117,61 +132,6 @@ func (m *manifest) chunks() (all []chunk) {
 	return all
 }
 
-// manifestFile is the stored form of a manifest.
-type manifestFile struct {
-	SHA256   string          `json:"sha256"` // of the bytes of Manifest
-	Manifest json.RawMessage `json:"manifest"`
-}
-
-func hashOf(b []byte) string { return fmt.Sprintf("%x", sha256.Sum256(b)) }
-
-// manifestRef identifies a stored manifest.
-type manifestRef struct {
-	id       string
-	complete bool
-}
-
-func (r manifestRef) name() string {
-	if r.complete {
-		return manifestDir + "/" + r.id + completeSuffix
-	}
-	return manifestDir + "/" + r.id + partialSuffix
-}
-
-func (m *manifest) save(ctx context.Context, store Store) error {
-	body, err := json.Marshal(m)
-	if err != nil {
-		return err
-	}
-	file, err := json.Marshal(manifestFile{hashOf(body), body})
-	if err != nil {
-		return err
-	}
-	return store.Put(ctx, manifestRef{m.ID, m.State == Complete}.name(), file)
-}
-
-// load reads the manifest. The error matches ErrDamaged if it is not intact.
-func (r manifestRef) load(ctx context.Context, store Store) (*manifest, error) {
-	b, err := store.Get(ctx, r.name())
-	if err != nil {
-		return nil, err
-	}
-	var file manifestFile
-	if json.Unmarshal(b, &file) != nil || file.SHA256 != hashOf(file.Manifest) {
-		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, r.name())
-	}
-	m := &manifest{}
-	switch err := json.Unmarshal(file.Manifest, m); {
-	case m.Format > formatVersion:
-		return nil, fmt.Errorf("backup %s has format %d, but this release supports only %d; use a newer kvctl", r.id, m.Format, formatVersion)
-	case err != nil:
-		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, r.name(), err)
-	case m.ID != r.id || r.complete != (m.State == Complete):
-		return nil, fmt.Errorf("%w: %s holds the %s backup %s", ErrDamaged, r.name(), m.State, m.ID)
-	}
-	return m, nil
-}
-
 // listManifests returns the manifests in store, oldest first, with one entry for each ID.
 func listManifests(ctx context.Context, store Store) (refs []manifestRef, err error) {
 	files, err := store.List(ctx, manifestDir)
@@ -190,12 +150,12 @@ func listManifests(ctx context.Context, store Store) (refs []manifestRef, err er
 
 // List returns the backups in store, oldest first. It reads no chunks, so it reports only damaged
 // manifests and the damage that has been marked.
-func List(ctx context.Context, store Store) ([]Info, error) {
+func List(ctx context.Context, store Store, keys Keyring) ([]Info, error) {
 	marks, err := listDamageMarks(ctx, store)
 	if err != nil {
 		return nil, err
 	}
-	return listBackups(ctx, store, marks)
+	return listBackups(ctx, store, keys, marks)
 }
 
 // info describes the backup. A complete backup is damaged if one of its chunks has a mark in marks.
@@ -215,14 +175,18 @@ func (m *manifest) info(marks map[string]bool) Info {
 
 // listBackups is like List, but takes the damage marks from the caller. If marks is nil, a backup
 // is Damaged only if its manifest is.
-func listBackups(ctx context.Context, store Store, marks map[string]bool) (list []Info, err error) {
+func listBackups(ctx context.Context, store Store, keys Keyring, marks map[string]bool) (list []Info, err error) {
 	refs, err := listManifests(ctx, store)
 	for _, ref := range refs {
-		switch m, err := ref.load(ctx, store); {
+		switch m, err := ref.load(ctx, store, keys); {
 		case err == nil:
 			list = append(list, m.info(marks))
 		case errors.Is(err, ErrDamaged) && !ref.complete:
 			list = append(list, Info{ID: ref.id, State: Incomplete})
+		case errors.Is(err, ErrEncryptionKey) && !ref.complete:
+			list = append(list, Info{ID: ref.id, State: Incomplete, Problems: []string{err.Error()}})
+		case errors.Is(err, ErrEncryptionKey):
+			list = append(list, Info{ID: ref.id, State: Locked, Problems: []string{err.Error()}})
 		case errors.Is(err, ErrDamaged):
 			list = append(list, Info{ID: ref.id, State: Damaged, Problems: []string{err.Error()}})
 		case !errors.Is(err, fs.ErrNotExist): // a concurrent Create removes partial manifests
@@ -232,10 +196,21 @@ func listBackups(ctx context.Context, store Store, marks map[string]bool) (list 
 	return list, err
 }
 
+// checkUnlocked returns an error that matches ErrEncryptionKey if the key of a backup in list is
+// missing, even of an incomplete one.
+func checkUnlocked(list []Info) error {
+	for _, b := range slices.Backward(list) {
+		if b.State != Damaged && len(b.Problems) > 0 {
+			return &describedError{ErrEncryptionKey, b.Problems[0]}
+		}
+	}
+	return nil
+}
+
 // finished returns the backups that Create has finished, oldest first, or only the one with the
 // given ID. The error matches ErrNoBackup if there is none.
-func finished(ctx context.Context, store Store, id string) ([]Info, error) {
-	list, err := listBackups(ctx, store, nil)
+func finished(ctx context.Context, store Store, keys Keyring, id string) ([]Info, error) {
+	list, err := listBackups(ctx, store, keys, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -18,6 +18,26 @@ var errCancelled = errors.New("kvctl backup prune has cancelled it; use the comp
 
 func (m marker) name() string { return markerDir + "/" + string(m) }
 
+// write stores the marker, encrypted with k.
+func (m marker) write(ctx context.Context, store Store, k *secretKey, cluster string) error {
+	content, err := k.encrypt([]byte(cluster))
+	if err != nil {
+		return err
+	}
+	return store.Put(ctx, m.name(), content)
+}
+
+// cluster returns the ID of the backup's cluster. It returns "" if the marker has been deleted or
+// cannot be decrypted.
+func (m marker) cluster(ctx context.Context, store Store, keys Keyring) (string, error) {
+	content, err := store.Get(ctx, m.name())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	id, _, _ := keys.decrypt(content)
+	return string(id), nil
+}
+
 // check returns errCancelled if the marker has been deleted.
 func (m marker) check(ctx context.Context, store Store) error {
 	_, err := store.Get(ctx, m.name())

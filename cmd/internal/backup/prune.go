@@ -42,12 +42,12 @@ type Pruned struct {
 // and Prune. After an error, the result lists the backups that Prune has chosen to delete.
 //
 // If the manifest of a complete backup is damaged, or no backup is intact, Prune deletes nothing
-// and returns ErrDamaged.
+// and returns ErrDamaged. If a backup is Locked, it deletes nothing and returns ErrEncryptionKey.
 func Prune(ctx context.Context, store Store, keep int, o Options) (Pruned, error) {
 	if keep < 1 {
 		return Pruned{}, fmt.Errorf("prune %s: the number of backups to keep is %d, want at least 1", store, keep)
 	}
-	list, err := listBackups(ctx, store, nil)
+	list, err := listBackups(ctx, store, o.Keyring, nil)
 	if err == nil && len(list) == 0 {
 		return Pruned{}, fmt.Errorf("%w: %s has no backups of a cluster", ErrNoBackup, store)
 	}
@@ -77,12 +77,15 @@ type pruner struct {
 
 // choose divides the finished backups in list into those to keep and those to delete.
 func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
+	if err := checkUnlocked(list); err != nil {
+		return err
+	}
 	p.newest = map[string]string{}
 	total, intact := map[string]int{}, map[string]int{} // by cluster ID
 	for _, b := range list {
 		switch b.State {
 		case Damaged:
-			return &damageError{b.Problems[0] + ", so the objects that it needs are unknown: delete that file to give up the backup"}
+			return &describedError{ErrDamaged, b.Problems[0] + ", so the objects that it needs are unknown: delete that file to give up the backup"}
 		case Complete:
 			p.newest[b.ClusterID] = b.ID
 			total[b.ClusterID]++
@@ -98,7 +101,7 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 			p.result.Deleted = slices.Insert(p.result.Deleted, 0, b.ID)
 			continue
 		}
-		problems, err := v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
+		problems, err := v.checkStored(ctx, b.ID, p.opts.Keyring, func(fraction float64, bytes int64) {
 			done := float64(intact[b.ClusterID]) + fraction
 			p.opts.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: done / float64(min(keep, total[b.ClusterID]))})
 		})
@@ -115,7 +118,7 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 		p.result.Kept = slices.Insert(p.result.Kept, 0, b.ID)
 	}
 	if len(intact) == 0 && len(p.result.Kept) > 0 {
-		return &damageError{"no backup is intact"}
+		return &describedError{ErrDamaged, "no backup is intact"}
 	}
 	return nil
 }
@@ -128,11 +131,11 @@ func (p *pruner) deleteBackups(ctx context.Context, list []Info) error {
 	}
 	var names []string
 	for _, m := range markers {
-		cluster, err := p.store.Get(ctx, m.name())
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		cluster, err := m.cluster(ctx, p.store, p.opts.Keyring)
+		if err != nil {
 			return err
 		}
-		if string(m) < p.newest[string(cluster)] && !slices.Contains(p.result.Kept, string(m)) {
+		if string(m) < p.newest[cluster] && !slices.Contains(p.result.Kept, string(m)) {
 			names = append(names, m.name())
 			p.opts.Warn(fmt.Sprintf("cancelling backup %s, which was killed or has been overtaken by a later one", m))
 		}
@@ -170,7 +173,7 @@ func (p *pruner) deleteChunks(ctx context.Context) error {
 			names = append(names, dir+"/"+file)
 		}
 	}
-	needed, running, err := awaitReferences(ctx, p.store, p.opts.Timeout)
+	needed, running, err := awaitReferences(ctx, p.store, p.opts.Keyring, p.opts.Timeout)
 	if err != nil {
 		return err
 	}
@@ -199,10 +202,10 @@ func (p *pruner) deleteChunks(ctx context.Context) error {
 var errChanging = errors.New("a backup is starting or ending")
 
 // awaitReferences performs step 3. It gives up after the timeout.
-func awaitReferences(ctx context.Context, store Store, timeout time.Duration) (map[string]bool, []marker, error) {
+func awaitReferences(ctx context.Context, store Store, keys Keyring, timeout time.Duration) (map[string]bool, []marker, error) {
 	for deadline := time.Now().Add(timeout); ; {
 		isLast := time.Now().After(deadline)
-		needed, running, err := readReferences(ctx, store)
+		needed, running, err := readReferences(ctx, store, keys)
 		if !errors.Is(err, errChanging) || isLast {
 			return needed, running, err
 		}
@@ -215,7 +218,7 @@ func awaitReferences(ctx context.Context, store Store, timeout time.Duration) (m
 }
 
 // readReferences returns the names of the chunks that the manifests list, and the running backups.
-func readReferences(ctx context.Context, store Store) (needed map[string]bool, running []marker, _ error) {
+func readReferences(ctx context.Context, store Store, keys Keyring) (needed map[string]bool, running []marker, _ error) {
 	running, refs, err := listMarkersAndManifests(ctx, store)
 	if err != nil {
 		return nil, nil, err
@@ -223,7 +226,7 @@ func readReferences(ctx context.Context, store Store) (needed map[string]bool, r
 	needed = map[string]bool{}
 	described := map[marker]bool{}
 	for _, ref := range refs {
-		switch m, err := ref.load(ctx, store); {
+		switch m, err := ref.load(ctx, store, keys); {
 		case errors.Is(err, fs.ErrNotExist):
 			return nil, nil, errChanging
 		case errors.Is(err, ErrDamaged) && !ref.complete: // no backup builds on it

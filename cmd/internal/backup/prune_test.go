@@ -81,7 +81,7 @@ func requireOnly(t *testing.T, store memStore, ids ...string) {
 	want, found := map[string]bool{}, []string(nil)
 	for _, b := range list {
 		ref := manifestRef{b.ID, true}
-		m, err := ref.load(t.Context(), store)
+		m, err := ref.load(t.Context(), store, nil)
 		require.NoError(t, err)
 		want[ref.name()], found = true, append(found, b.ID)
 		for _, c := range m.chunks() {

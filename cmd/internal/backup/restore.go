@@ -50,7 +50,7 @@ type Restored struct {
 // repeated call with the same selection resumes the restore.
 func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) (Restored, error) {
 	o = o.withDefaults()
-	m, err := choose(ctx, store, id)
+	m, err := choose(ctx, store, o.Keyring, id)
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore: %w", err)
 	}
@@ -100,9 +100,12 @@ func (r *restoration) totalKeys() (n int64) {
 }
 
 // choose returns the manifest of the backup to restore. It never falls back to an older backup.
-func choose(ctx context.Context, store Store, id string) (*manifest, error) {
-	list, err := finished(ctx, store, id)
+func choose(ctx context.Context, store Store, keys Keyring, id string) (*manifest, error) {
+	list, err := finished(ctx, store, keys, id)
 	if err != nil {
+		return nil, err
+	}
+	if err := checkUnlocked(list); err != nil && len(keys) == 0 { // an unencrypted backup among these may be forged
 		return nil, err
 	}
 	newest := list[len(list)-1]
@@ -111,7 +114,7 @@ func choose(ctx context.Context, store Store, id string) (*manifest, error) {
 			return nil, fmt.Errorf("%w: %s has backups of the clusters %s and %s; select one with --id", ErrNoBackup, store, b.ClusterID, newest.ClusterID)
 		}
 	}
-	return manifestRef{newest.ID, true}.load(ctx, store)
+	return manifestRef{newest.ID, true}.load(ctx, store, keys)
 }
 
 func (r *restoration) begin(ctx context.Context, dryRun bool) (state *api.BeginRestoreResponse, err error) {

@@ -26,19 +26,24 @@ type sequence struct {
 	values  map[string]string            // the keys that never expire
 	backups map[string]map[string]string // the values at each remaining backup, by its ID
 	target  *testCluster                 // receives the restores
+	secrets []string                     // the encryption keys, newest first
 }
 
 const sequenceNamespace, sequenceKeys = "o", 90
 
 // TestRandomSequence mixes writes, deletes, expiry, faults, a join, backups and prunes. After each
-// event in the cluster, every remaining backup must verify and restore.
+// event in the cluster, every remaining backup must verify and restore. With an odd seed, the
+// backups are encrypted, and the key rotates.
 func TestRandomSequence(t *testing.T) {
 	testenv.Acceptance(t)
-	for seed := range uint64(2) {
+	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			s := &sequence{
 				testCluster: newTestCluster(t, 3), target: newTestCluster(t, 1), rng: rand.New(rand.NewPCG(seed, 1)),
 				stores: [2]memStore{{}, {}}, values: map[string]string{}, backups: map[string]map[string]string{},
+			}
+			if seed%2 == 1 {
+				s.secrets = []string{newSecret(t)}
 			}
 			_, err := api.NewClusterClient(s.conn("n1")).CreateNamespace(t.Context(), &api.Namespace{Name: sequenceNamespace, Ordered: true})
 			require.NoError(t, err)
@@ -59,6 +64,9 @@ func TestRandomSequence(t *testing.T) {
 
 func (s *sequence) runSteps() {
 	steps := slices.Concat(slices.Repeat([]func(){s.put, s.put, s.put, s.delete, s.create}, 4), []func(){s.expire, s.interrupt, s.prune})
+	if len(s.secrets) > 0 {
+		steps = append(steps, s.rotate)
+	}
 	for range 60 {
 		steps[s.rng.IntN(len(steps))]()
 	}
@@ -75,6 +83,10 @@ func (s *sequence) pickKey() (string, client.Level) {
 }
 
 func (s *sequence) pickStore() Store { return s.stores[s.rng.IntN(len(s.stores))].locked() }
+
+func (s *sequence) options() Options { return withKeys(s.t, s.secrets...) }
+
+func (s *sequence) rotate() { s.secrets = slices.Insert(s.secrets, 0, newSecret(s.t)) }
 
 func (s *sequence) put() {
 	key, level := s.pickKey()
@@ -104,14 +116,15 @@ func (s *sequence) expire() {
 func (s *sequence) create() { s.createIn(s.pickStore()) }
 
 func (s *sequence) createIn(store Store) Info {
-	info := s.backUp(store)
+	info, err := Create(s.t.Context(), s.client(""), store, s.options())
+	require.NoError(s.t, err)
 	s.backups[info.ID] = maps.Clone(s.values)
 	return info
 }
 
 // interrupt makes a backup whose store fails at its second chunk.
 func (s *sequence) interrupt() {
-	info, err := Create(s.t.Context(), s.kv, failAfter(s.pickStore(), 1), patient)
+	info, err := Create(s.t.Context(), s.kv, failAfter(s.pickStore(), 1), s.options())
 	if err != nil {
 		require.ErrorIs(s.t, err, errStoreFailed)
 		return
@@ -122,7 +135,7 @@ func (s *sequence) interrupt() {
 func (s *sequence) prune() {
 	store := s.pickStore()
 	s.createIn(store)
-	result, err := Prune(s.t.Context(), store, 1+s.rng.IntN(3), patient)
+	result, err := Prune(s.t.Context(), store, 1+s.rng.IntN(3), s.options())
 	require.NoError(s.t, err)
 	for _, id := range result.Deleted {
 		delete(s.backups, id)
@@ -162,10 +175,10 @@ func (s *sequence) join() {
 func (s *sequence) restoreAll() {
 	restored := 0
 	for _, store := range s.stores {
-		list, err := Verify(s.t.Context(), store.locked(), "", patient)
+		list, err := Verify(s.t.Context(), store.locked(), "", s.options())
 		require.NoError(s.t, err)
 		for _, b := range list {
-			o := patient
+			o := s.options()
 			o.Selection = Selection{Namespace: sequenceNamespace, Into: "copy"}
 			_, err := Restore(s.t.Context(), s.target.client(""), store, b.ID, o)
 			require.NoError(s.t, err)

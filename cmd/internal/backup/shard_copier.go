@@ -18,6 +18,7 @@ const (
 type shardCopier struct {
 	store       Store
 	backup      string // ID of the backup
+	secret      *secretKey
 	chunkBytes  int
 	first, last uint64 // in the upper 64 bits of tokens
 
@@ -43,7 +44,7 @@ func (c *shardCopier) copy(ctx context.Context, base [][]chunk) (s shard, err er
 }
 
 func (c *shardCopier) newWriter(base [][]chunk) *layerWriter {
-	return &layerWriter{store: c.store, backup: c.backup, chunkBytes: c.chunkBytes, base: base}
+	return &layerWriter{store: c.store, backup: c.backup, secret: c.secret, chunkBytes: c.chunkBytes, base: base}
 }
 
 // addLayer exports the shard, and adds its differences to base.

@@ -14,9 +14,10 @@ import (
 // Verify reads every chunk of the backup with the given ID, or of all complete backups if id is
 // empty. It returns those backups, oldest first, with their State and Problems. If one of them is
 // damaged, it also returns an error that matches ErrDamaged, and marks the damaged chunks. It
-// removes the marks of chunks that are intact again.
+// removes the marks of chunks that are intact again. If a backup is Locked, Verify checks the
+// others and returns an error that matches ErrEncryptionKey.
 func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, error) {
-	list, err := finished(ctx, store, id)
+	list, err := finished(ctx, store, o.Keyring, id)
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +31,7 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 	var checked []Info
 	for i, b := range list {
 		if b.State == Complete {
-			b.Problems, err = v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
+			b.Problems, err = v.checkStored(ctx, b.ID, o.Keyring, func(fraction float64, bytes int64) {
 				o.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(i) + fraction) / float64(len(list))})
 			})
 			if errors.Is(err, errDeleted) && i < len(list)-1 {
@@ -40,7 +41,7 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 				return nil, err
 			}
 		}
-		if len(b.Problems) > 0 {
+		if b.State == Complete && len(b.Problems) > 0 {
 			b.State = Damaged
 		}
 		checked = append(checked, b)
@@ -49,9 +50,12 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 	return checked, CheckStates("verify", store, checked)
 }
 
-// CheckStates returns an error that matches ErrDamaged if a backup in list has the state Damaged.
-// op names the operation that has produced list.
+// CheckStates returns an error that matches ErrEncryptionKey or ErrDamaged if a backup in list has
+// the state Locked or Damaged. op names the operation that has produced list.
 func CheckStates(op string, store Store, list []Info) error {
+	if err := checkUnlocked(list); err != nil {
+		return fmt.Errorf("%s %s: %w", op, store, err)
+	}
 	damaged := 0
 	for _, b := range list {
 		if b.State == Damaged {
@@ -59,7 +63,7 @@ func CheckStates(op string, store Store, list []Info) error {
 		}
 	}
 	if damaged > 0 {
-		return &damageError{fmt.Sprintf("%s %s: %d of %d backups are damaged", op, store, damaged, len(list))}
+		return &describedError{ErrDamaged, fmt.Sprintf("%s %s: %d of %d backups are damaged", op, store, damaged, len(list))}
 	}
 	return nil
 }
@@ -67,11 +71,14 @@ func CheckStates(op string, store Store, list []Info) error {
 // errDeleted means that a backup was pruned while it was being read.
 var errDeleted = fmt.Errorf("%w: the backup has just been deleted", ErrNoBackup)
 
-// damageError matches ErrDamaged without including its text.
-type damageError struct{ text string }
+// describedError matches a sentinel error without including its text.
+type describedError struct {
+	sentinel error
+	text     string
+}
 
-func (e *damageError) Error() string { return e.text }
-func (e *damageError) Unwrap() error { return ErrDamaged }
+func (e *describedError) Error() string { return e.text }
+func (e *describedError) Unwrap() error { return e.sentinel }
 
 // verifier checks chunks. It reads a chunk only once, however many backups share it.
 type verifier struct {
@@ -86,14 +93,14 @@ func newVerifier(store Store) *verifier { return &verifier{store: store, problem
 
 // checkStored is like check for the complete backup with the given ID. It returns errDeleted if
 // Prune may have caused the problems.
-func (v *verifier) checkStored(ctx context.Context, id string, progress func(fraction float64, bytes int64)) (problems []string, _ error) {
+func (v *verifier) checkStored(ctx context.Context, id string, keys Keyring, progress func(fraction float64, bytes int64)) (problems []string, _ error) {
 	ref := manifestRef{id, true}
-	m, err := ref.load(ctx, v.store)
+	m, err := ref.load(ctx, v.store, keys)
 	if err == nil {
 		problems, err = v.check(ctx, m.chunks(), progress)
 	}
 	if err == nil && len(problems) > 0 {
-		_, err = ref.load(ctx, v.store)
+		_, err = ref.load(ctx, v.store, keys)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errDeleted

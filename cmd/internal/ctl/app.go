@@ -66,6 +66,7 @@ connect to the cluster given by --endpoint, and so do cert revoke and cert revok
 CAMBIUM_ENDPOINT, CAMBIUM_CA, CAMBIUM_CERT, CAMBIUM_KEY and CAMBIUM_NAMESPACE supply
 the flags of the same names. A flag overrides its variable. CAMBIUM_NAMESPACE applies
 only to commands on keys, not to top, backup or other commands on the whole cluster.
+CAMBIUM_ENCRYPTION_KEY supplies the flag --encryption-key of kvctl backup.
 
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
 to stderr. Set NO_COLOR to disable color. A key or value that starts with - must

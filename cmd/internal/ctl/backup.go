@@ -69,7 +69,7 @@ func (a *app) backupDirCommand(use, short, long string, id *int, idUsage string,
 }
 
 func holdsClusterBackups(ctx context.Context, dir string) bool {
-	backups, _ := backup.List(ctx, backup.Dir(dir)) // the caller reports its own error
+	backups, _ := backup.List(ctx, backup.Dir(dir), nil) // the caller reports its own error
 	return len(backups) > 0
 }
 

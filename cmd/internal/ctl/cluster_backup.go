@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/cambiumdb/cambium/cmd/internal/backup"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -26,6 +28,9 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 			"LOCATION is a directory on this machine, or s3://BUCKET/PREFIX. The credentials for S3 come\n"+
 			`from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials or from an AWS role.
 
+With --encryption-key, create encrypts the backup with the first key in that file, which
+age-keygen writes. Every command on that location then needs the file.
+
 --timeout does not limit the duration. create and restore give up once a request has kept
 failing for three times --timeout.`)
 	group.AddCommand(a.backupCreateCommand(), a.clusterBackupListCommand(), a.clusterBackupVerifyCommand(), a.backupRestoreCommand())
@@ -37,7 +42,8 @@ failing for three times --timeout.`)
 // returns the report to print, which may accompany an error.
 func (a *app) locationCommand(use, short, long string, do func(context.Context, backup.Store, backup.Options) (inspect.Report, error)) *cobra.Command {
 	var endpoint string
-	cmd := a.command(use+" LOCATION", short, long, 1, func(ctx context.Context, args []string) error {
+	var cmd *cobra.Command
+	cmd = a.command(use+" LOCATION", short, long, 1, func(ctx context.Context, args []string) error {
 		if a.conn.namespace != "" && use != "restore" {
 			return usagef("--namespace cannot be used with kvctl backup %s, because a backup has all namespaces", use)
 		}
@@ -45,8 +51,12 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 		if err != nil {
 			return err
 		}
+		keys, err := readEncryptionKeys(cmd.Flag(encryptionKeyFlag))
+		if err != nil {
+			return err
+		}
 		progress := &backupProgress{stderr: a.stderr}
-		report, err := do(ctx, store, backup.Options{Timeout: a.conn.timeout, Progress: progress.update, Warn: progress.warn})
+		report, err := do(ctx, store, backup.Options{Keyring: keys, Timeout: a.conn.timeout, Progress: progress.update, Warn: progress.warn})
 		progress.finish(err == nil)
 		if report != nil {
 			err = errors.Join(err, a.printer(true).Report(report))
@@ -58,6 +68,12 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 				suggestion = "kvctl backup verify " + args[0] + " checks all backups, and " + suggestion
 			}
 			return &statusError{code: exitCorruption, err: err, suggestion: suggestion}
+		case errors.Is(err, backup.ErrEncryptionKey):
+			return &statusError{
+				code:       exitUsage,
+				err:        err,
+				suggestion: encryptionKeySuggestion,
+			}
 		case errors.Is(err, backup.ErrSelection):
 			return &statusError{code: exitUsage, err: err}
 		case errors.Is(err, backup.ErrNoBackup):
@@ -70,8 +86,42 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 		return err
 	})
 	cmd.Flags().StringVar(&endpoint, "s3-endpoint", "", "URL of an S3-compatible server (default: $AWS_ENDPOINT_URL, or else AWS)")
+	cmd.Flags().String(encryptionKeyFlag, "", "file with the secret age keys of encrypted backups (default: $"+variableOf(encryptionKeyFlag)+")")
 	cmd.ValidArgsFunction = nil
 	return cmd
+}
+
+const (
+	encryptionKeyFlag       = "encryption-key"
+	encryptionKeySuggestion = "set --encryption-key or CAMBIUM_ENCRYPTION_KEY only for an encrypted location, to a file with all of its keys; " +
+		"to start encrypting, use an empty location; to give up a backup whose key is lost, delete its file in manifests/"
+)
+
+// readEncryptionKeys reads the file that the flag or its variable names. An empty name is an error,
+// because an unset shell variable must not turn encryption off.
+func readEncryptionKeys(flag *pflag.Flag) (backup.Keyring, error) {
+	source := variableOf(flag.Name)
+	path, isSet := os.LookupEnv(source)
+	if flag.Changed {
+		source, path, isSet = "--"+flag.Name, flag.Value.String(), true
+	}
+	switch {
+	case !isSet:
+		return nil, nil
+	case path == "":
+		return nil, usagef("%s is empty, want the name of a file from age-keygen", source)
+	case strings.Contains(path, "AGE-SECRET-KEY-"): // the errors below would print the key
+		return nil, usagef("%s is a secret key, want the name of a file with that key", source)
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil, usagef("%s: %w; want a file from age-keygen", source, err)
+	}
+	keys, err := backup.ParseKeyring(bytes.NewReader(content))
+	if err != nil {
+		return nil, usagef("%s %s: %w; want a file from age-keygen, with lines that start with AGE-SECRET-KEY-", source, path, err)
+	}
+	return keys, nil
 }
 
 func (a *app) backupCreateCommand() *cobra.Command {
@@ -96,7 +146,7 @@ func (a *app) backupCreateCommand() *cobra.Command {
 			})
 			return report, err
 		})
-	cmd.Flags().BoolVar(&full, "full", false, "write all keys, without reading or reusing the previous backup")
+	cmd.Flags().BoolVar(&full, "full", false, "write all keys, without reusing the previous backup")
 	return cmd
 }
 
@@ -113,13 +163,13 @@ func (a *app) clusterBackupListCommand() *cobra.Command {
 	return a.locationCommand("list", "list the cluster backups in a location",
 		"The oldest backup comes first. The command needs no cluster. It checks only the manifests, but\n"+
 			"also reports the damage that verify, prune or restore has found.",
-		func(ctx context.Context, store backup.Store, _ backup.Options) (inspect.Report, error) {
+		func(ctx context.Context, store backup.Store, o backup.Options) (inspect.Report, error) {
 			if dir, ok := store.(backup.Dir); ok {
 				if _, err := os.Stat(string(dir)); errors.Is(err, fs.ErrNotExist) {
 					return nil, usagef("list backups: the directory %s does not exist; give the location that kvctl backup create wrote to", dir)
 				}
 			}
-			list, err := backup.List(ctx, store)
+			list, err := backup.List(ctx, store, o.Keyring)
 			if err != nil {
 				return nil, err
 			}
@@ -256,6 +306,9 @@ type createdClusterBackup struct{ backup.Info }
 // WriteText implements inspect.Report.
 func (b *createdClusterBackup) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "created backup %s of cluster %s: %s, %s; wrote %s\n", b.ID, b.ClusterID, countKeys(b.Keys), cli.Bytes(b.Bytes), cli.Bytes(b.NewBytes))
+	if b.EncryptionKey != "" {
+		fmt.Fprintln(w, "encrypted to the public key that ends in", b.EncryptionKey)
+	}
 }
 
 func countKeys(n int64) string {

@@ -9,7 +9,9 @@ import (
 // environmentFlags lists the flags that default to an environment variable.
 var environmentFlags = []string{"endpoint", "ca", "cert", "key", "namespace"}
 
-func variableOf(flag string) string { return "CAMBIUM_" + strings.ToUpper(flag) }
+func variableOf(flag string) string {
+	return "CAMBIUM_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
 
 // readEnvironment sets the absent flags from their variables. It runs only when a command connects,
 // so the variables cannot affect a command on local files.
