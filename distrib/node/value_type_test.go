@@ -102,6 +102,12 @@ func TestCollectionIsNoString(t *testing.T) {
 		require.Contains(t, h.value("/v1/kv?details=true"), `"type":"set"`)
 		require.Contains(t, h.want(200, "POST", "/v1/batch/get", `[{"key": "k"}]`).body, "holds a set")
 		require.Contains(t, h.want(200, "POST", "/v1/batch/get?accept_collections=true", `[{"key": "k"}]`).body, `"type":"set"`)
+		require.JSONEq(t, `{"key":"k","type":"set","members":[{"name64":"AA=="}]}`, h.value("/v1/kv/k?accept_collections=json"))
+		for _, path := range []string{"/v1/batch/get", "/v1/txn"} {
+			body := h.want(200, "POST", path+"?accept_collections=json", `[{"key": "k"}]`).body
+			require.Contains(t, body, `"siblings":[{"members":[{"name64":"AA=="}],"type":"set"`)
+		}
+		h.want(400, "GET", "/v1/kv/k?accept_collections=xml", "")
 		h.want(412, "PUT", "/v1/kv/k", "v", "If-None-Match: *")
 		h.want(400, "PUT", "/v1/kv/k", string(set.Data), "Cambium-Type: set")
 	})

@@ -94,7 +94,7 @@ func Len(data []byte) int {
 // collection or data is malformed, but it does not look for repeated names.
 func Decode(t distrib.Type, data []byte) ([]Member, error) {
 	members := make([]Member, 0, Len(data)+1) // callers often add one
-	if err := visitMembers(t, data, func(m Member, _ int) { members = append(members, m) }); err != nil {
+	if err := Visit(t, data, func(m Member, _ int) { members = append(members, m) }); err != nil {
 		return nil, err
 	}
 	return members, nil
@@ -104,7 +104,7 @@ func Decode(t distrib.Type, data []byte) ([]Member, error) {
 // format. It allocates at most len(data) bytes.
 func Validate(t distrib.Type, data []byte) error {
 	offsets := make([]int32, 0, Len(data))
-	err := visitMembers(t, data, func(_ Member, offset int) { offsets = append(offsets, int32(offset)) })
+	err := Visit(t, data, func(_ Member, offset int) { offsets = append(offsets, int32(offset)) })
 	if err != nil || t == distrib.TypeList {
 		return err
 	}
@@ -121,8 +121,9 @@ func Validate(t distrib.Type, data []byte) error {
 	return nil
 }
 
-// visitMembers calls visit with each member and its offset in data.
-func visitMembers(t distrib.Type, data []byte, visit func(m Member, offset int)) error {
+// Visit calls visit with each member and its offset in data. It returns the errors of Decode,
+// possibly after some calls, and allocates nothing.
+func Visit(t distrib.Type, data []byte, visit func(m Member, offset int)) error {
 	switch {
 	case t == distrib.TypeString || !t.Known():
 		return fmt.Errorf("decode a collection: got %s, want hash, set, zset or list", t)

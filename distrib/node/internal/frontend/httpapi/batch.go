@@ -92,7 +92,7 @@ func (x *requestState) batchGet() error {
 		} else if err := x.checkTypes(q.Key, result.GetGet()); err != nil {
 			w.fields(failedFields{errorOf(err)})
 		} else {
-			w.contents(result.GetGet())
+			w.contents(result.GetGet(), x.decodes)
 		}
 	})
 	return nil

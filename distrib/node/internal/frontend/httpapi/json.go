@@ -147,7 +147,10 @@ func (w jsonWriter) objects(name string, n int, writeFields func(i int)) {
 }
 
 // bytes writes b as the field called name or name_base64.
-func (w jsonWriter) bytes(name string, b []byte) {
+func (w jsonWriter) bytes(name string, b []byte) { w.bytesWithSuffix(name, "_base64", b) }
+
+// bytesWithSuffix is like bytes, with another suffix for the name of the field in base64.
+func (w jsonWriter) bytesWithSuffix(name, suffix string, b []byte) {
 	if isText(b) {
 		w.raw(`"` + name + `":"`)
 		for _, c := range b {
@@ -158,7 +161,7 @@ func (w jsonWriter) bytes(name string, b []byte) {
 			}
 		}
 	} else {
-		w.raw(`"` + name + `_base64":"`)
+		w.raw(`"` + name + suffix + `":"`)
 		e := base64.NewEncoder(base64.StdEncoding, w.out)
 		_, _ = e.Write(b)
 		_ = e.Close()
@@ -199,12 +202,18 @@ type siblingFields struct {
 }
 
 // contents writes the fields that follow the key in a 300 response, and in the result of a get.
-func (w jsonWriter) contents(g *api.GetResponse) {
+// decodes selects the siblings whose members replace their values.
+func (w jsonWriter) contents(g *api.GetResponse, decodes func(*api.Sibling) bool) {
 	w.fields(versionFields{entityTag(g.Siblings), urlBase64.EncodeToString(g.Context), g.Version})
 	w.raw(",")
 	w.objects("siblings", len(g.Siblings), func(i int) {
 		s := g.Siblings[i]
-		if !s.Deleted {
+		switch {
+		case s.Deleted:
+		case decodes(s):
+			w.members(s)
+			w.raw(",")
+		default:
 			w.bytes("value", s.Value)
 			w.raw(",")
 		}

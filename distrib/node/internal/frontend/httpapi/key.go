@@ -46,26 +46,31 @@ func (x *requestState) get() error {
 		x.sendJSON(http.StatusMultipleChoices, func(w jsonWriter) {
 			w.bytes("key", x.key)
 			w.raw(",")
-			w.contents(g)
+			w.contents(g, x.decodes)
 		})
 	case !x.condition.matchHolds(tag):
 		return x.mismatch()
 	default:
-		x.setNumberHeader(expiresHeader, uint64(g.Siblings[0].ExpiresMs))
-		x.send(http.StatusOK, "application/octet-stream", g.Siblings[0].Value)
+		x.sendValue(g.Siblings[0])
 	}
 	return nil
 }
 
-// checkTypes returns an error if g has a collection and the request has not asked for one, because
-// an HTTP client could mistake its encoding for a string.
-func (x *requestState) checkTypes(key []byte, g *api.GetResponse) error {
-	for _, s := range g.GetSiblings() {
-		if s.Type != api.ValueType_STRING && !x.acceptCollections {
-			return Invalid("get %q: wrong type: it holds a %s, not a string; accept_collections=true returns its encoding", key, distrib.Type(s.Type))
-		}
+// sendValue answers the get of a key without conflicts.
+func (x *requestState) sendValue(s *api.Sibling) {
+	x.setNumberHeader(expiresHeader, uint64(s.ExpiresMs))
+	if !x.decodes(s) {
+		x.send(http.StatusOK, "application/octet-stream", s.Value)
+		return
 	}
-	return nil
+	x.sendJSON(http.StatusOK, func(w jsonWriter) {
+		w.bytesWithSuffix("key", kvctlSuffix, x.key)
+		w.raw(`,"type":"` + distrib.Type(s.Type).String() + `",`)
+		w.members(s)
+		if s.ExpiresMs != 0 {
+			w.raw(`,"expires":"` + formatExpiry(s.ExpiresMs) + `"`)
+		}
+	})
 }
 
 func (x *requestState) read() (*api.GetResponse, error) {

@@ -52,6 +52,8 @@ paths:
           content:
             application/octet-stream:
               schema: {type: string, format: binary}
+            application/json:
+              schema: {$ref: "#/components/schemas/Collection"}
         "300":
           description: >-
             The key has concurrent versions. To replace them, write with the context, or with the
@@ -371,9 +373,10 @@ components:
       name: accept_collections
       in: query
       description: >-
-        Return a hash, set, sorted set or list in the encoding of the Go package distrib/collection.
-        By default, reading one fails with INVALID_ARGUMENT.
-      schema: {type: boolean, default: false}
+        With json, return the members of a hash, set, sorted set or list as kvctl prints them. With
+        true, return the encoding of the Go package distrib/collection. By default, reading a
+        collection fails with INVALID_ARGUMENT.
+      schema: {type: string, enum: [json, "true", "false"], default: "false"}
     ttl:
       name: ttl
       in: query
@@ -524,6 +527,29 @@ components:
       properties:
         keys: {type: array, items: {$ref: "#/components/schemas/ListedKey"}}
         next: {type: string, description: The cursor of the next page. The last page has none.}
+    Members:
+      type: array
+      items:
+        type: object
+        additionalProperties: false
+        properties:
+          name: {type: string}
+          name64: {$ref: "#/components/schemas/Base64"}
+          value: {type: string, description: Only in a hash.}
+          value64: {$ref: "#/components/schemas/Base64"}
+          score: {type: string, description: "Only in a sorted set. A decimal number, +Inf or -Inf."}
+    Problem: {type: string, description: Replaces the members of a collection that cannot be decoded.}
+    Collection:
+      type: object
+      additionalProperties: false
+      required: [type]
+      properties:
+        key: {type: string}
+        key64: {$ref: "#/components/schemas/Base64"}
+        type: {$ref: "#/components/schemas/Type"}
+        members: {$ref: "#/components/schemas/Members"}
+        problem: {$ref: "#/components/schemas/Problem"}
+        expires: {type: string, format: date-time}
     Sibling:
       type: object
       additionalProperties: false
@@ -532,6 +558,8 @@ components:
         value: {$ref: "#/components/schemas/Text"}
         value_base64: {$ref: "#/components/schemas/Base64"}
         type: {$ref: "#/components/schemas/Type"}
+        members: {$ref: "#/components/schemas/Members"}
+        problem: {$ref: "#/components/schemas/Problem"}
         deleted: {type: boolean, description: The version is a delete or has expired.}
         written_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}
         expires_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}

@@ -39,6 +39,7 @@ type parameters struct {
 	retryID   operationID // nil without an Idempotency-Key
 
 	acceptCollections bool
+	decodeCollections bool // return their members as JSON, instead of their encoding
 
 	prefix, start, end []byte
 	reverse, details   bool
@@ -131,7 +132,8 @@ func (p *parameters) set(name, text string) (err error) {
 	case "reverse":
 		p.reverse, err = parseBool(text)
 	case "accept_collections":
-		p.acceptCollections, err = parseBool(text)
+		p.decodeCollections = text == "json"
+		p.acceptCollections, err = parseAcceptCollections(text)
 	case "details":
 		p.details, err = parseBool(text)
 	case "limit":
@@ -171,6 +173,14 @@ func parseBool(text string) (bool, error) {
 		return false, errors.New("want true or false")
 	}
 	return b, nil
+}
+
+func parseAcceptCollections(text string) (bool, error) {
+	accept, err := strconv.ParseBool(text)
+	if err != nil && text != "json" {
+		return false, errors.New("want json, true or false")
+	}
+	return accept || text == "json", nil
 }
 
 // parseDuration accepts a duration in Go's syntax, or a whole number of seconds.

@@ -125,7 +125,7 @@ func (x *requestState) writeTxnResult(w jsonWriter, key []byte, r *api.TxnResult
 	} else if err := x.checkTypes(key, r.Current); err != nil {
 		w.fields(failedFields{errorOf(err)})
 	} else {
-		w.contents(r.Current)
+		w.contents(r.Current, x.decodes)
 	}
 }
 
