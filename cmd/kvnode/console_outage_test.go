@@ -101,3 +101,24 @@ func TestConsoleExplainsOutage(t *testing.T) {
 	b.await("!document.querySelector(%q)", event("n3", "crashed"))
 	b.checkLayout("health-hour")
 }
+
+// TestNewDemoHasNoIncident checks the first page that a new user sees. The only events besides the
+// starts may be those that report a busy machine: a process that did not run, or a slow disk.
+func TestNewDemoHasNoIncident(t *testing.T) {
+	testenv.Tool(t, "chromium")
+	dir := t.TempDir()
+	url, _ := serveDemo(t, dir)
+	b := newBrowser(t, func(chromedp.ConsoleMessage) bool { return false })
+	for _, node := range []string{"n1", "n2", "n3"} {
+		awaitSavedHistory(t, filepath.Join(dir, node, "history"))
+	}
+	b.do(chromedp.Navigate(url))
+	b.see("h1", "The cluster is healthy")
+	b.await(`Array.from(document.querySelectorAll('#events li:not([data-kind=paused], [data-kind=store_slow])'),
+		e => e.dataset.about + ' ' + e.dataset.kind).sort().join() === %q`, "n1 started,n2 started,n3 started")
+	b.await("/^$|paused/.test(document.querySelector('#outage').innerText)")
+	b.await(`document.querySelector('#nodes').innerText.match(/100\.0%%/g)?.length >= 3`)
+
+	b.click("#kill-n3")
+	b.await(`Array.from(document.querySelectorAll('.findings a'), a => a.href).some(url => url.endsWith('/docs/operating/runbook.md#dead-node'))`)
+}

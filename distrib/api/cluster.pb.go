@@ -1634,7 +1634,7 @@ type MemberState struct {
 	DataBytes uint64 `protobuf:"varint,6,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
 	// The size of the hints that the member stores for other nodes.
 	HintBytes uint64 `protobuf:"varint,7,opt,name=hint_bytes,json=hintBytes,proto3" json:"hint_bytes,omitempty"`
-	// The fraction of all keys of which the member is a replica.
+	// The member's fraction of all replicas. The shares of the members sum to 1.
 	Share float64 `protobuf:"fixed64,8,opt,name=share,proto3" json:"share,omitempty"`
 	// The member's clock. It is absent if the responding node has no recent measurement. In a large
 	// cluster, each node measures only some of the others.

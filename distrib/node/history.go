@@ -16,6 +16,14 @@ import (
 // quorumCheckTimePerNode spaces the checks for lost quorums, which visit every range of the ring.
 const quorumCheckTimePerNode = 10 * time.Millisecond
 
+// creationTime is how long a new node may take to set up its replica and its etcd member.
+const creationTime = 30 * time.Second
+
+// isPartOfCreation reports whether a new cluster has problem p on its way to its normal state.
+func isPartOfCreation(p health.Problem) bool {
+	return p.Kind == health.Rebuilding || p.Kind == health.MetadataDegraded || p.Kind == health.MetadataUnavailable
+}
+
 // startHistory starts to record the history that the console shows. A node without an HTTP port
 // records it too, for the consoles of the other nodes.
 func (n *Node) startHistory(ctx context.Context) {
@@ -36,6 +44,7 @@ func (n *Node) startHistory(ctx context.Context) {
 func (n *Node) historyMonitor() func(context.Context) {
 	var shared []health.Problem
 	var checked time.Time
+	began, isCreating := time.Now(), n.server.Self().Incarnation == 1
 	return func(context.Context) {
 		if !n.ready.Load() {
 			return
@@ -52,6 +61,12 @@ func (n *Node) historyMonitor() func(context.Context) {
 				problems = append(problems, health.New(health.NodeDown, "%s", peer.Reason).On(peer.Name))
 			}
 			problems = append(problems, peer.Problems...)
+		}
+		// Only a node's first start is a creation. A node that goes down ends it.
+		isCreating = isCreating && time.Since(began) < creationTime &&
+			!slices.ContainsFunc(problems, func(p health.Problem) bool { return p.Kind == health.NodeDown })
+		if isCreating {
+			problems = slices.DeleteFunc(problems, isPartOfCreation)
 		}
 		n.history.Observe(now, problems)
 		n.history.Measure(now, n.historyCounters)

@@ -62,8 +62,8 @@ not affect the exit code. The first line says how many slots need repair, and ba
 repair brings that number back to 0. The table has these columns, among others:
 
   since     when the reporting node saw the node enter its state, in UTC
-  share     the node's share of the token ranges, counting every replica; each of three nodes
-            with three replicas has 33.3 % and stores all keys
+  share     the fraction of all keys of which the node stores a replica; JSON divides it by
+            the number of replicas, so that the shares sum to 1
   data      the disk space of the node's store, including WAL files, hints and the engine's
             reserve, so it can far exceed the size of the keys and values
   hints     the size of the hints that the node holds for other nodes

@@ -186,9 +186,11 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n",
 		s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, metadata, s.Dirty)
 	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "clock offset", "release", "versions", "health", "reason"}}
+	replicas := min(int(s.Ring.Replicas), len(s.Ring.Members))
 	for _, m := range s.Members {
+		share := fmt.Sprintf("%.1f %%", 100*min(1, m.Share*float64(replicas)))
 		rows = append(rows,
-			[]string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
+			[]string{m.Name, m.State, timeText(m.Since), share, cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
 				fmt.Sprint(m.Epoch), m.Clock.text(), orDash(m.Release), orDash(m.Versions), m.Health, orDash(m.Reason)})
 	}
 	cli.PrintRows(w, rows)

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -23,6 +24,9 @@ import (
 
 // MaxNodes is the largest number of nodes in a demo.
 const MaxNodes = 9
+
+// founders is the number of nodes that create the cluster. Further nodes wait for a plan.
+const founders = 3
 
 const (
 	stopTimeout   = 30 * time.Second // for a graceful shutdown, whose drain alone may take 15 s
@@ -85,7 +89,8 @@ func startCluster(ctx context.Context, o ProcessOptions) (c *localCluster, err e
 	if err := checkCount(count); err != nil {
 		return c, err
 	}
-	// Start the nodes one at a time, so that their IDs in the ring match their names.
+	// The founders start together, as in a deployment. Further nodes start one at a time, so that
+	// their IDs match their names.
 	for node := 1; node <= count; node++ {
 		ports, err := freeport.Find("127.0.0.1", 3)
 		if err != nil {
@@ -93,19 +98,26 @@ func startCluster(ctx context.Context, o ProcessOptions) (c *localCluster, err e
 		}
 		saved = append(saved, address{fmt.Sprintf("n%d", node), ports[0], ports[1], ports[2]})
 		c.add(saved[node-1])
-		if node == 2 { // n1 has created the cluster, and would report join_missing until its next start
-			if err := c.Stop(ctx, 1); err != nil {
-				return c, err
-			}
-			if err := c.Start(ctx, 1); err != nil {
-				return c, err
-			}
+		if node < min(count, founders) {
+			continue
 		}
-		if err := c.Start(ctx, node); err != nil {
+		if err := c.launchNew(ctx); err != nil {
 			return c, err
 		}
 	}
 	return c, c.save(saved)
+}
+
+// launchNew starts the nodes that have never run. The first failure ends the wait for the others,
+// which would not become ready without that node.
+func (c *localCluster) launchNew(ctx context.Context) error {
+	g, ctx := errgroup.WithContext(ctx)
+	for _, m := range c.nodes {
+		if m.conn == nil {
+			g.Go(func() error { return c.launch(ctx, m) })
+		}
+	}
+	return g.Wait()
 }
 
 func checkCount(count int) error {
@@ -171,7 +183,7 @@ func (c *localCluster) save(list []address) error {
 func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	n := m.info
 	args := []string{"start", "--name", n.Name, "--dir", filepath.Join(c.opts.Dir, n.Name), "--listen", n.GRPC, "--http", n.HTTP, "--resp", n.RESP,
-		"--memory", "256MiB", "--allow-faults", "--with-parent"}
+		"--memory", "256MiB", "--allow-faults", "--with-parent", "--bootstrap-expect", fmt.Sprint(min(len(c.nodes), founders)), "--bootstrap-wait", "0s"}
 	var join []string
 	for _, other := range c.nodes {
 		if other != m {
@@ -180,8 +192,6 @@ func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	}
 	if len(join) > 0 {
 		args = append(args, "--join", strings.Join(join, ","))
-	} else {
-		args = append(args, "--bootstrap-expect", "1", "--bootstrap-wait", "0s")
 	}
 	if err := m.server.Start(ctx, proc.Command{Path: c.opts.Executable, Args: args}); err != nil {
 		return err

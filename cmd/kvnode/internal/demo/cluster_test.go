@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -148,8 +149,8 @@ func TestLocalCluster(t *testing.T) {
 	require.NoError(t, err)
 	first := p.List()
 	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --resp 127\.0\.0\.1:\d+ --memory 256MiB `+
-		`--allow-faults --with-parent --join `+first[1].GRPC+"$", content(t, dir, "n1", "args"))
-	require.NoError(t, os.Remove(filepath.Join(dir, "n1", "ended"))) // n1 was restarted to get its join list
+		`--allow-faults --with-parent --bootstrap-expect 3 --bootstrap-wait 0s --join `+first[1].GRPC+","+first[2].GRPC+"$", content(t, dir, "n1", "args"))
+	require.NoFileExists(t, filepath.Join(dir, "n1", "ended"), "the console would show a restart as an outage")
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 
@@ -208,6 +209,17 @@ func TestFirstNodeCreatesCluster(t *testing.T) {
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 1})
 	require.NoError(t, err)
 	require.Contains(t, content(t, dir, "n1", "args"), "--with-parent --bootstrap-expect 1 --bootstrap-wait 0s")
+	require.NoError(t, p.Close())
+}
+
+// The founders must not wait for the further nodes, which start after them.
+func TestFurtherNodesJoin(t *testing.T) {
+	dir := t.TempDir()
+	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 5})
+	require.NoError(t, err)
+	require.Equal(t, slices.Repeat([]proc.State{proc.Running}, 5), states(p))
+	require.NotContains(t, content(t, dir, "n1", "args"), p.List()[3].GRPC)
+	require.Contains(t, content(t, dir, "n5", "args"), p.List()[0].GRPC)
 	require.NoError(t, p.Close())
 }
 

@@ -80,6 +80,14 @@ export const badge = (kind, text) => h(`span.badge.${kind}`, null, text);
 export const message = (kind, ...content) => h(`div.message.${kind}`, null, content);
 export const empty = (...content) => h('p.empty', null, content);
 
+const repository = 'https://github.com/cambiumdb/cambium/blob/HEAD/';
+
+// linkDocuments returns the parts of a text, in which the paths of documents are links.
+export function linkDocuments(text) {
+  return text.split(/\b(docs\/[\w/-]+\.md(?:#[\w-]+)?)/).map((part, i) =>
+    (i % 2 === 0 ? part : h('a', { href: repository + part, target: '_blank', rel: 'noreferrer' }, part)));
+}
+
 // bar returns a bar that is filled to a fraction, in one of the colors of the style sheet.
 export function bar(fraction, color = 0) {
   const width = `${Math.min(100, 100 * fraction || 0).toFixed(1)}%`;

@@ -1,6 +1,6 @@
 // The health page: the problems of the nodes, traffic, events, copies, and the nodes by zone.
 
-import { badge, bar, card, empty, h, render, swatch, table, tiles } from './dom.js';
+import { badge, bar, card, empty, h, linkDocuments, render, swatch, table, tiles } from './dom.js';
 import { worstOutage, nodeLink } from './events.js';
 import { count, cpu, duration, latency, percent, plural, size } from './format.js';
 import { historyView, trafficCharts } from './history.js';
@@ -20,6 +20,8 @@ const copyKinds = new Map([
 
 // severityKind treats a severity from a later release as a warning.
 const severityKind = (s) => (['notice', 'critical'].includes(s) ? s : 'warning');
+
+const replicasOf = (ring) => Math.min(ring.replicas, ring.members.length);
 
 export function healthPage(parameters) {
   const [summary, members, details] = [h('div.stack'), h('div.stack', { id: 'nodes' }), h('div.stack')];
@@ -60,7 +62,7 @@ function figures({ members, ring }) {
   return tiles(
     ['Nodes up', `${up.length} of ${members.length}`],
     ['Zones', zones.size || 'Not set'],
-    ['Replicas per key', Math.min(ring.replicas, ring.members.length)],
+    ['Replicas per key', replicasOf(ring)],
     ['Data on disk', total('dataBytes')]);
 }
 
@@ -100,14 +102,14 @@ function nodes({ members, ring, self }, latest) {
       h('span.note.optional', null, ` for ${bound(m)}${duration(Date.now() - m.sinceMs)}`)],
     m.member.zone || '–',
     m.release || '–',
-    inRing.has(m.member.id) ? percent(m.share) : 'joining',
+    inRing.has(m.member.id) ? percent(m.share * replicasOf(ring)) : 'joining',
     size(m.dataBytes),
     size(m.hintBytes),
     ...usage(latest.get(m.member.name)),
   ];
   return card('Nodes',
     'A node’s name leads to its history. Hints are writes that a node holds for another node until it can deliver them.',
-    table(['Node', 'State', 'Zone?', 'Version?', '>Share of data?', '>On disk?', '>Hints?', '>Requests/s?',
+    table(['Node', 'State', 'Zone?', 'Version?', '>Share of keys?', '>On disk?', '>Hints?', '>Requests/s?',
       '>CPU', '>Memory', '>Free disk', '>Fsync'], shown.map(row)),
     members.length > maxRows && h('p.note', null, `Shows ${maxRows} of ${members.length} nodes.`));
 }
@@ -117,7 +119,7 @@ function findings(problems) {
     badge(severityKind(p.severity), p.severity),
     h('div', null,
       h('p', null, p.node && h('strong', null, `${p.node}: `), p.detail, ' ', h('code', null, p.kind)),
-      h('p.note', null, `Remedy: ${p.remedy}`)));
+      h('p.note', null, 'Remedy: ', linkDocuments(p.remedy))));
   return card('Findings', ['As the nodes report them. ', h('code', null, 'kvctl doctor'), ' also checks their links.'],
     problems.length === 0 ? empty('No findings.') : h('ul.findings', null, problems.slice(0, maxRows).map(item)),
     problems.length > maxRows && h('p.note', null, `${plural(problems.length - maxRows, 'more finding')} not shown.`));
