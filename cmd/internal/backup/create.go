@@ -146,12 +146,18 @@ func (b *creation) begin(ctx context.Context) error {
 // checkKeys returns an error that matches ErrEncryptionKey unless the keyring has the key of the
 // newest intact manifest. The lost key of an older backup does not prevent a new one. An empty
 // keyring must match all manifests, so that a single unencrypted one cannot turn encryption off.
+//
+// An unreadable manifest is an error only until one has shown whether the store is encrypted.
 func (b *creation) checkKeys(ctx context.Context, refs []manifestRef) error {
+	hasLoaded := false
 	for _, ref := range slices.Backward(refs) {
 		switch _, err := ref.load(ctx, b.store, b.opts.Keyring); {
 		case err == nil && len(b.opts.Keyring) > 0:
 			return nil
-		case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO):
+		case err == nil:
+			hasLoaded = true
+		case errors.Is(err, ErrDamaged), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.EIO):
+		case errors.Is(err, ErrEncryptionKey), !hasLoaded:
 			return err
 		}
 	}

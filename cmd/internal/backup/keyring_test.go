@@ -194,6 +194,25 @@ func TestWrongKeyChangesNothing(t *testing.T) {
 	}
 }
 
+// TestKeyCheckSkipsUnreadableManifest checks that an old manifest that the store cannot return,
+// such as an archived one, does not prevent a backup.
+func TestKeyCheckSkipsUnreadableManifest(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	for _, o := range []Options{patient, withKeys(t, newSecret(t))} {
+		store := memStore{}
+		archived := manifestRef{c.backUpWith(store, o).ID, true}
+		c.backUpWith(store, o)
+		_, err := Create(t.Context(), c.client(""), &hookedStore{memStore: store, before: func(name string) error {
+			if name == archived.name() {
+				return errStoreFailed
+			}
+			return nil
+		}}, o)
+		require.NoError(t, err)
+	}
+}
+
 // TestKeyRotation follows the procedure in docs/operating/backup.md.
 func TestKeyRotation(t *testing.T) {
 	t.Parallel()
