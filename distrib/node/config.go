@@ -52,6 +52,9 @@ type Config struct {
 	// RESP is the host:port that serves the Redis protocol. Port 0 picks a free port. If RESP is
 	// empty, the node does not serve that protocol.
 	RESP string
+	// RESPAdvertise is the host:port at which clients reach RESP, as Sentinel commands report it.
+	// The default is RESP. A wildcard host is replaced with that of the advertised gRPC address.
+	RESPAdvertise string
 	// RESPAllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	RESPAllowFlush bool
 	// RESPOrderedPipelines keeps the order between the keys of a pipeline. A connection then
@@ -332,6 +335,9 @@ func (c *Config) checkConsistency() (problems []error) {
 	}
 	if c.BootstrapExpect > 1 && len(c.Join) == 0 {
 		add("bootstrap-expect is %d, but join is empty: set join to the addresses of the nodes, or set bootstrap-expect to 1", c.BootstrapExpect)
+	}
+	if c.RESPAdvertise != "" && c.RESP == "" {
+		add("resp-advertise is %s, but resp is empty: set resp, or remove resp-advertise", c.RESPAdvertise)
 	}
 	if c.MetaClientPort != 0 && c.MetaClientPort == c.MetaPeerPort {
 		add("meta.client-port and meta.peer-port are both %d: use two different ports", c.MetaPeerPort)

@@ -121,7 +121,8 @@ func revokedProblem(node, serial string) health.Problem {
 
 // describe completes the state that the node gossips.
 func (n *Node) describe(s *core.NodeState) {
-	s.Release, s.Problems = release(), health.Encode(n.ownProblems(), core.MaxProblemBytes)
+	s.Release, s.RESP = release(), n.redis.addr
+	s.Problems = health.Encode(n.ownProblems(), core.MaxProblemBytes-len(s.RESP))
 }
 
 // clusterState returns what this node knows about the members and the joining nodes.

@@ -175,7 +175,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		// Probes wait for these steps, so their work must not grow with the data.
 		n.checkDirectory, n.checkUnlocked, n.checkName, n.loadRevocations, n.startHTTP, n.deferCloseStore, n.listen,
 
-		n.openStore, n.startReserve, n.listenRESP, n.startServer, n.startRESP,
+		n.openStore, n.startReserve, n.listenRESP, n.startServer,
 	} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, classifyConfigError(err)), n.close())
@@ -185,6 +185,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.activity.set("")
 	n.server.GossipState()
 	n.server.AwaitClock(ctx)
+	n.startRESP()
 	n.server.AwaitComplete(ctx)
 	n.server.GossipState()
 	n.awaitEtcdMembers(ctx)

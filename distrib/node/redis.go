@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -38,22 +39,25 @@ func (n *Node) listenRESP(ctx context.Context) error {
 		return nil
 	})
 	n.redis.listener = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections})
-	n.redis.addr = n.cfg.advertised(ctx, l.Addr().String())
+	n.redis.addr = cmp.Or(n.cfg.RESPAdvertise, n.cfg.advertised(ctx, l.Addr().String()))
 	return nil
 }
 
-func (n *Node) startRESP(context.Context) error {
+// startRESP starts to serve Redis clients. The node must be ready.
+func (n *Node) startRESP() {
 	r := &n.redis
 	if r.listener == nil {
-		return nil
+		return
 	}
 	r.server = resp.New(n.respOptions())
+	directory, _ := n.redisDirectory()
+	r.server.SetDirectory(directory)
+	n.server.Every(nil, n.maintainRedisDirectory)
 	n.serving.Go(func() { r.server.Serve(r.listener) })
 	n.onClose(func() error {
 		r.stop()
 		return nil
 	})
-	return nil
 }
 
 func (n *Node) respOptions() resp.Options {

@@ -69,6 +69,9 @@ var settings = []setting{
 		func(c *Config) *string { return &c.Metrics }, optional(checkListenAddr)),
 	addressSetting("resp", "", "address for the Redis protocol; port 0 picks a free port (default: disabled)",
 		func(c *Config) *string { return &c.RESP }, optional(checkListenAddr)),
+	addressSetting("resp-advertise", "", "address of this node that Redis clients in Sentinel mode receive, such as a forwarded port or a load balancer "+
+		"(default: the resp address, with the advertised host if that is a wildcard)",
+		func(c *Config) *string { return &c.RESPAdvertise }, optional(checkDialAddr)),
 	boolSetting("resp-allow-flush", false, "allow FLUSHALL, and FLUSHDB in database 0, which delete the keys of all applications",
 		func(c *Config) *bool { return &c.RESPAllowFlush }),
 	boolSetting("resp-ordered-pipelines", false, "execute the commands of a Redis connection one at a time, which keeps the order between keys",

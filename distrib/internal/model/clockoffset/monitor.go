@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -147,21 +148,32 @@ func (m *Monitor) Measured() (Reading, error) {
 	return r, err
 }
 
-// MeasuredByMajority is like Measured, but also returns ErrUnchecked unless the node and the peers
-// that answer are a majority of the members, or of a full sample. A few nodes that are cut off
-// together may share a wrong clock.
+// MeasuredByMajority is like Measured, but also returns ErrUnchecked unless the node reaches a
+// majority. A few nodes that are cut off together may share a wrong clock.
 func (m *Monitor) MeasuredByMajority() (Reading, error) {
 	r, err := m.Measured()
-	if err != nil || m.opts.Peers == nil {
-		return r, err
-	}
-	clocks := 1 + min(len(m.opts.Peers()), maxPeers)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if 1+len(m.estimator.samples) <= clocks/2 {
+	if err == nil && !m.ReachesMajority(math.MaxInt64) {
 		err = ErrUnchecked
 	}
 	return r, err
+}
+
+// ReachesMajority reports whether the node and the peers that answer are a majority of the members,
+// or of a full sample. A peer counts for maxAge after the probe that it has answered.
+func (m *Monitor) ReachesMajority(maxAge time.Duration) bool {
+	if m.opts.Peers == nil {
+		return true
+	}
+	clocks, reached := 1+min(len(m.opts.Peers()), maxPeers), 1
+	_, _, now := m.read()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.estimator.samples {
+		if now-s.sent <= maxAge {
+			reached++
+		}
+	}
+	return reached > clocks/2
 }
 
 // Wall returns the best available estimate of the time, even if the node is skewed. It is the

@@ -245,6 +245,7 @@ type NodeState struct {
 	HintBytes   uint64
 	Release     string // for display
 	Problems    string // from health.Encode; at most MaxProblemBytes
+	RESP        string // the advertised host:port for the Redis protocol, or empty
 
 	// WriteDelay is how long the writes to the node's store have recently taken, in coarse steps.
 	// It is 0 for a fast store.
@@ -254,8 +255,9 @@ type NodeState struct {
 	Slow bool
 }
 
-// MaxProblemBytes is the space for NodeState.Problems in a gossip message.
-const MaxProblemBytes = 380
+// MaxProblemBytes is the space for NodeState.Problems in a gossip message. NodeState.RESP takes
+// its bytes from that space.
+const MaxProblemBytes = 378
 
 // Peer is the local view of another node.
 type Peer struct {

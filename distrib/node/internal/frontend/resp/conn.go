@@ -2,7 +2,6 @@ package resp
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -26,8 +25,6 @@ const (
 	requestGrace, timePerByte = 10 * time.Second, 10 * time.Microsecond
 	// transferBytes is the size of the largest single read or write.
 	transferBytes = 64 << 10
-	// closeGrace is the time that a client has to read its replies once the server is closing.
-	closeGrace = 5 * time.Second
 	// lingerTime is the time for which input is discarded before a connection is closed. A reset
 	// would otherwise keep the last reply from the client.
 	lingerTime = 100 * time.Millisecond
@@ -52,7 +49,12 @@ type conn struct {
 
 	certificate *certs.Identity // from the TLS handshake; may be nil
 	quit        bool            // close the connection after the current reply
-	abandoned   atomic.Bool     // set by a timer after closeGrace; no further operation starts
+
+	// Other goroutines use these fields to end the connection. See dismiss.go.
+	dismissed  atomic.Bool
+	refusal    atomic.Pointer[command.Error]
+	atLevelOne atomic.Bool // a copy of the session's state
+	ended      chan struct{}
 
 	// arguments covers the current command, and those that a transaction has queued.
 	arguments    claim
@@ -61,31 +63,29 @@ type conn struct {
 
 	inRequest bool          // the first byte of a command has been read, but not its last
 	credit    time.Duration // how long reads of that command may still block
+	patience  time.Duration // how long reads between commands may still block after a dismissal
 }
 
 func (s *Server) serveConn(raw *socket) {
 	defer raw.Close()
-	done := make(chan struct{})
-	defer close(done)
-	go raw.watchDelivery(done)
-	s.connected.Add(1)
-	defer s.connected.Add(-1)
-	c := &conn{server: s, socket: raw, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate()}
+	c := &conn{
+		server: s, socket: raw, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate(),
+		ended: make(chan struct{}), patience: dismissalWait,
+	}
+	defer close(c.ended)
+	go raw.watchDelivery(c.ended)
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
-	defer context.AfterFunc(s.closing, func() {
-		_ = raw.SetReadDeadline(time.Now()) // fails if the connection is closed
-		time.AfterFunc(closeGrace, func() {
-			c.abandoned.Store(true)
-			admission.Reset(raw)
-		})
-	})()
+	if !s.register(c) {
+		return
+	}
+	defer s.unregister(c)
 	c.parser = parser{bufio.NewReaderSize(c, readBufferBytes), c.reserve}
 	c.pipeline = s.startPipeline(c.net)
 	c.resetMemory()
 	err := c.reset()
-	for err == nil && !c.quit && s.closing.Err() == nil {
+	for err == nil && !c.quit {
 		err = c.serveCommand()
 	}
 	c.finish(err)
@@ -101,7 +101,7 @@ func (s *Server) watchdog(raw net.Conn) *admission.Watchdog {
 func (c *conn) handshake() bool {
 	security := c.server.opts.Security
 	secure := tls.Server(c.net, security.ServerTLS())
-	ctx, cancel := context.WithTimeout(c.server.closing, admission.HandshakeTimeout)
+	ctx, cancel := context.WithTimeout(c.server.stopping, admission.HandshakeTimeout)
 	defer cancel()
 	err := secure.HandshakeContext(ctx)
 	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil {
@@ -130,15 +130,18 @@ func (c *conn) serveCommand() error {
 		maxUnsent = admission.FreeBytes
 	}
 	overflows, err := c.pipeline.awaitRoom(c.isBacklogged, maxUnsent)
-	if err = cmp.Or(err, c.server.closing.Err()); err != nil {
+	if err != nil {
 		return err
 	}
 	c.inRequest, c.credit, c.commandBytes = true, requestGrace, 0
 	args, err := c.parser.next()
 	c.inRequest = false
-	switch _, isRejected := err.(command.Error); {
-	case !isRejected && (err != nil || len(args) == 0):
+	_, isRejected := err.(command.Error)
+	if !isRejected && (err != nil || len(args) == 0) {
 		return err
+	}
+	c.holdIfDismissed()
+	switch {
 	case overflows:
 		c.skip(args, errOverflow)
 		c.takeMemory().reservation.Release()
@@ -243,26 +246,41 @@ func (c *conn) reserveMemory() error {
 	return c.arguments.retry(func() error { return c.arguments.reserve(total) })
 }
 
-// Read implements io.Reader for the parser. It enforces the limits on slow clients. An idle
-// connection has no deadline.
+// Read implements io.Reader for the parser. It enforces the limits on slow clients.
 func (c *conn) Read(b []byte) (int, error) {
-	began, deadline := time.Now(), time.Time{}
-	if c.inRequest {
-		deadline = began.Add(c.credit)
-	}
-	// Check for Close afterwards, because the new deadline may replace the one that Close has set.
-	if err := errors.Join(c.net.SetReadDeadline(deadline), c.server.closing.Err()); err != nil {
-		return 0, err
-	}
 	b = b[:min(len(b), transferBytes)]
 	if c.arguments.bytes > admission.FreeBytes {
 		c.watchdog.Start(len(b))
 		defer c.watchdog.Stop()
 	}
-	n, err := c.net.Read(b)
-	c.credit = min(requestGrace, c.credit-time.Since(began)+time.Duration(n)*timePerByte)
-	if errors.Is(err, os.ErrDeadlineExceeded) && c.server.closing.Err() == nil {
-		err = errSlowRequest
+	for {
+		dismissed := c.dismissed.Load()
+		began, deadline := time.Now(), time.Time{} // an idle connection has no deadline
+		if c.inRequest {
+			deadline = began.Add(c.credit)
+		} else if dismissed {
+			deadline = began.Add(c.patience)
+		}
+		if err := c.net.SetReadDeadline(deadline); err != nil {
+			return 0, err
+		}
+		if dismissed != c.dismissed.Load() { // the new deadline may have replaced that of dismiss
+			continue
+		}
+		n, err := c.net.Read(b)
+		waited := time.Since(began)
+		c.credit = min(requestGrace, c.credit-waited+time.Duration(n)*timePerByte)
+		if dismissed && !c.inRequest {
+			c.patience -= waited
+		}
+		switch {
+		case n > 0 || !errors.Is(err, os.ErrDeadlineExceeded):
+			return n, err
+		case deadline.IsZero() || time.Now().Before(deadline): // dismiss has woken the reader
+		case c.inRequest:
+			return 0, errSlowRequest
+		default:
+			return 0, err
+		}
 	}
-	return n, err
 }

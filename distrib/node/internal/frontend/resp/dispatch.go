@@ -20,6 +20,8 @@ type handler struct {
 	noBarrier bool
 	// beforeAuth and inMulti allow the command before authentication and in a transaction.
 	beforeAuth, inMulti bool
+	// whileSubscribed allows the command on a RESP2 connection that has subscriptions.
+	whileSubscribed bool
 	// allKeys marks a command on all keys of the namespace.
 	allKeys bool
 }
@@ -33,11 +35,11 @@ func constant(r command.Reply) func(*conn, [][]byte) (command.Reply, error) {
 var handlers = map[string]handler{
 	"auth":  {arity: -2, run: (*conn).auth, beforeAuth: true},
 	"hello": {arity: -1, run: (*conn).hello, beforeAuth: true},
-	"quit": {arity: -1, beforeAuth: true, inMulti: true, run: func(c *conn, _ [][]byte) (command.Reply, error) {
+	"quit": {arity: -1, beforeAuth: true, inMulti: true, whileSubscribed: true, run: func(c *conn, _ [][]byte) (command.Reply, error) {
 		c.quit = true
 		return command.OK, nil
 	}},
-	"reset": {arity: 1, beforeAuth: true, inMulti: true, run: func(c *conn, _ [][]byte) (command.Reply, error) {
+	"reset": {arity: 1, beforeAuth: true, inMulti: true, whileSubscribed: true, run: func(c *conn, _ [][]byte) (command.Reply, error) {
 		return command.Status("RESET"), c.reset()
 	}},
 	"select":              {arity: 2, run: (*conn).selectDatabase},
@@ -67,6 +69,18 @@ var handlers = map[string]handler{
 	"dbsize":    {arity: 1, run: (*conn).countKeys, allKeys: true},
 	"flushdb":   {arity: -1, run: (*conn).flushDatabase, allKeys: true},
 	"flushall":  {arity: -1, run: (*conn).flushAll, allKeys: true},
+
+	"sentinel|get-master-addr-by-name": {arity: 3, run: (*conn).masterAddress},
+	"sentinel|masters":                 {arity: 2, run: (*conn).masters},
+	"sentinel|master":                  aboutMaster((*Directory).describeMaster),
+	"sentinel|sentinels":               aboutMaster((*Directory).describeSentinels),
+	"sentinel|replicas":                aboutMaster((*Directory).describeReplicas),
+	"sentinel|slaves":                  aboutMaster((*Directory).describeReplicas),
+
+	"subscribe":    subscribe("subscribe", false),
+	"psubscribe":   subscribe("psubscribe", true),
+	"unsubscribe":  unsubscribe("unsubscribe", false),
+	"punsubscribe": unsubscribe("punsubscribe", true),
 
 	"info":       {arity: -1, run: (*conn).info},
 	"role":       {arity: 1, run: constant(command.Array(command.Text("master"), command.Int(0), command.Array()))},
@@ -109,6 +123,9 @@ func (c *conn) dispatch(args [][]byte) request {
 	h, isHandler := c.server.handlers[name]
 	if err := c.checkCaller(); err != nil && !h.beforeAuth {
 		return request{reply: c.reject(err)}
+	}
+	if c.onlyReceivesMessages() && !h.whileSubscribed {
+		return request{reply: replyToSubscriber(name, rest)}
 	}
 	if !isHandler {
 		return c.dispatchOperation(args)

@@ -22,8 +22,6 @@ const (
 	// value, up to maxApplyTime. The remaining ones are left to another write.
 	minApplyTime = 50 * time.Millisecond
 	maxApplyTime = 300 * time.Millisecond
-
-	errShuttingDown command.Error = "TRYAGAIN the node is shutting down"
 )
 
 // operation is a command on data, a script or a transaction.
@@ -228,9 +226,9 @@ func (c *conn) applyAt(at location, op *operation, ch change) error {
 	var deadline time.Time
 	var lastErr error
 	return c.gate.run(func() error {
-		switch {
-		case c.abandoned.Load():
-			return errShuttingDown
+		switch refusal := c.checkRefusal(); {
+		case refusal != nil:
+			return refusal
 		case deadline.IsZero() || !op.admitted:
 			deadline = time.Now().Add(commandTimeout - op.spent)
 		case time.Until(deadline) < minSwapTime:

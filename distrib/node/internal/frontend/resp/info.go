@@ -25,7 +25,7 @@ func (c *conn) info(args [][]byte) (command.Reply, error) {
 	for _, s := range [][2]string{
 		{"Server", fmt.Sprintf("redis_version:%s redis_mode:standalone server_name:cambium cambium_version:%s uptime_in_seconds:%d",
 			redisVersion, strings.ReplaceAll(cli.Version(), " ", "_"), time.Since(c.server.started)/time.Second)},
-		{"Clients", fmt.Sprintf("connected_clients:%d", c.server.connected.Load())},
+		{"Clients", fmt.Sprintf("connected_clients:%d", c.server.connectionCount())},
 		// Without maxmemory_policy, Symfony's RedisTagAwareAdapter refuses to store values. It
 		// may fail to invalidate them, and would then serve stale ones.
 		{"Memory", "maxmemory:0"},

@@ -76,6 +76,7 @@ type pipeline struct {
 	exclusive int // the number of requests with isExclusive
 
 	encoded   []byte
+	protocol  int                   // of the latest reply
 	unsent    int                   // the size of encoded and of the write in progress
 	maxUnsent int                   // see awaitRoom
 	memory    admission.Reservation // covers unsent
@@ -257,21 +258,36 @@ func (p *pipeline) encode(r *request) {
 	if isTransient && r.reply.IsError() && r.opensPipeline && (r.hasSuccessor || len(p.requests) > 1) {
 		r.reply = command.Errorf("ERR not executed: %s", cause).Reply()
 	}
-	before := len(p.encoded)
-	p.encoded = r.reply.Append(slices.Grow(p.encoded, r.reply.EncodedSize()), r.protocol)
-	p.unsent += len(p.encoded) - before
+	p.protocol = r.protocol
+	p.queue(r.reply)
 	p.weight -= r.weight()
 	if r.isExclusive {
 		p.exclusive--
-	}
-	if !p.memory.TryGrow(p.unsent) {
-		p.memory.Force(p.unsent)
-		p.isShort = true
 	}
 	if r.memory != nil {
 		r.memory.reservation.Release()
 	}
 	*r = request{} // its batch may outlive it
+}
+
+// queue encodes a reply for the writer. p.mu must be held.
+func (p *pipeline) queue(reply command.Reply) {
+	before := len(p.encoded)
+	p.encoded = reply.Append(slices.Grow(p.encoded, reply.EncodedSize()), p.protocol)
+	p.unsent += len(p.encoded) - before
+	if !p.memory.TryGrow(p.unsent) {
+		p.memory.Force(p.unsent)
+		p.isShort = true
+	}
+}
+
+// push sends command.Pushes ahead of the replies to unfinished requests. Any goroutine may call it.
+func (p *pipeline) push(pushes command.Reply) {
+	p.update(func() {
+		if len(pushes.Items) > 0 && !p.closed {
+			p.queue(pushes)
+		}
+	})
 }
 
 // close waits until all replies have been sent, or a write has failed. It then sends last, which

@@ -16,6 +16,8 @@
 //     or a MULTI is one such function, and therefore atomic.
 //  5. The replies are sent in the order of the commands (pipeline.go).
 //
+// The server also acts as a Redis Sentinel, so that clients can fail over (sentinel.go).
+//
 // docs/reference/redis.md lists the commands and the differences from Redis.
 //
 // The methods of Server are safe for concurrent use.
@@ -27,8 +29,10 @@ import (
 	"errors"
 	"hash/maphash"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -104,14 +108,20 @@ type Server struct {
 	handlers    map[string]handler
 	subcommands map[string][]string
 
-	closing context.Context // done once Close has been called
-	close   context.CancelFunc
+	stopping context.Context // done once Close has been called
+	stop     context.CancelFunc
+	closing  context.Context // done once Close no longer lets commands continue
+	close    context.CancelFunc
 
-	mu          sync.Mutex // orders running.Go before Close
 	running     sync.WaitGroup
 	stopWorkers sync.Once
+	lastID      atomic.Int64
 
-	lastID, connected atomic.Int64
+	mu            sync.Mutex                // guards the fields below, and orders running.Go before Close
+	directory     atomic.Pointer[Directory] // may be read without mu
+	conns         map[*conn]struct{}
+	subscribers   map[*conn]*subscriber
+	lastDismissal time.Time
 }
 
 // New returns a server. The caller must close it.
@@ -136,6 +146,9 @@ func New(opts Options) *Server {
 	s.keyUses.seed = maphash.MakeSeed()
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)
+	s.directory.Store(&Directory{})
+	s.conns, s.subscribers = map[*conn]struct{}{}, map[*conn]*subscriber{}
+	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.closing, s.close = context.WithCancel(context.Background())
 	return s
 }
@@ -146,11 +159,11 @@ const acceptRetryDelay = 100 * time.Millisecond
 // Serve accepts connections until Close is called, which also closes l. To limit the connections,
 // pass a listener from admission.Limit.
 func (s *Server) Serve(l net.Listener) {
-	defer context.AfterFunc(s.closing, func() { _ = l.Close() })() // Accept returns the error
+	defer context.AfterFunc(s.stopping, func() { _ = l.Close() })() // Accept returns the error
 	for {
 		raw, err := l.Accept()
 		if err != nil {
-			if errors.Is(err, net.ErrClosed) || s.closing.Err() != nil {
+			if errors.Is(err, net.ErrClosed) || s.stopping.Err() != nil {
 				return
 			}
 			s.opts.Logger.Warn("could not accept a Redis connection; retrying", "error", err)
@@ -158,7 +171,7 @@ func (s *Server) Serve(l net.Listener) {
 			continue
 		}
 		s.mu.Lock()
-		if s.closing.Err() == nil {
+		if s.stopping.Err() == nil {
 			s.running.Go(func() { s.serveConn(newSocket(raw)) })
 		} else {
 			_ = raw.Close() // nothing was sent on it
@@ -167,13 +180,76 @@ func (s *Server) Serve(l net.Listener) {
 	}
 }
 
+// register adds a connection that has not read a command yet. It returns false if the server is
+// stopping.
+func (s *Server) register(c *conn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopping.Err() != nil {
+		return false
+	}
+	s.conns[c] = struct{}{}
+	return true
+}
+
+func (s *Server) unregister(c *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.conns, c)
+	delete(s.subscribers, c)
+}
+
+func (s *Server) connectionCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.conns)
+}
+
+const (
+	// executeGrace is the time for which Close lets the connections execute their pipelines. They
+	// then refuse the remaining commands.
+	executeGrace = 2 * time.Second
+	// closeGrace is the time that Close gives a client to read its replies. It exceeds executeGrace
+	// plus commandTimeout.
+	closeGrace = 5 * time.Second
+)
+
 // Close closes each connection once its commands in flight have been answered, and stops the
 // script workers. Further calls do nothing.
 func (s *Server) Close() {
-	s.mu.Lock()
-	s.close()
-	s.mu.Unlock()
+	conns := s.dismissAll()
+	refuse := time.AfterFunc(executeGrace, func() {
+		s.close()
+		for _, c := range conns {
+			c.refuseOperations(errShuttingDown)
+		}
+	})
+	defer refuse.Stop()
+	reset := time.AfterFunc(closeGrace, func() {
+		for _, c := range conns {
+			admission.Reset(c.socket)
+		}
+	})
+	defer reset.Stop()
 	s.running.Wait()
+	s.close()
 	s.batchWorkers.Close()
 	s.stopWorkers.Do(s.workers.Close)
+}
+
+// dismissAll stops accepting connections. It sends the existing ones to another node, and returns
+// them.
+func (s *Server) dismissAll() []*conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopping.Err() != nil {
+		return nil
+	}
+	s.stop()
+	d := *s.directory.Load()
+	d.Self.Up, d.Self.Healthy = false, false
+	s.directory.Store(&d)
+	conns := slices.Collect(maps.Keys(s.conns))
+	s.stepDown(conns)
+	return conns
 }

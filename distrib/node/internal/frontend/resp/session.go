@@ -33,11 +33,14 @@ type session struct {
 	level         *api.Level
 	transaction   *transaction // nil outside MULTI
 	watched       watchSet
+	subscriptions []subscription // shared with Server.subscribers, so never changed in place
 }
 
 // reset puts the connection into its initial state.
 func (c *conn) reset() error {
+	c.setSubscriptions(nil, command.Pushes())
 	c.session = session{protocol: 2, level: linearizable}
+	c.atLevelOne.Store(false)
 	if c.server.opts.Security != nil && c.certificate == nil {
 		return nil
 	}
@@ -162,6 +165,7 @@ func (c *conn) consistency(args [][]byte) (command.Reply, error) {
 	default:
 		c.level = &api.Level{Consistency: level, Strict: true} // a reply cannot name a fallback
 	}
+	c.atLevelOne.Store(c.level.Consistency == api.Consistency_ONE)
 	return command.OK, nil
 }
 

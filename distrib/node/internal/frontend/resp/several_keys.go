@@ -135,8 +135,8 @@ type atomicOp struct {
 // run executes the transaction in the time that the request has left.
 func (t *atomicOp) run() error {
 	c, r := t.conn, t.request
-	if c.abandoned.Load() {
-		return errShuttingDown
+	if err := c.checkRefusal(); err != nil {
+		return err
 	}
 	t.deadline = time.Now().Add(commandTimeout + t.extension - r.op.spent)
 	defer r.op.addTime(time.Now())

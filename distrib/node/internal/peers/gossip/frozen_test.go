@@ -21,5 +21,8 @@ func TestFrozenMetadata(t *testing.T) {
 	testenv.AddSample(s, "problems", problems, []byte(p.State.Problems), func(b []byte) ([]health.Problem, error) {
 		return health.Decode("n1", string(b)), nil
 	})
+	withRedis := p
+	withRedis.State.RESP = "db1:6379"
+	testenv.AddSample(s, "metadata with a Redis address", withRedis, encodeMeta(withRedis), parseMeta)
 	testenv.FrozenSamples(t, "gossip", s)
 }

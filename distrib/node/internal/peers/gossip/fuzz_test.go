@@ -14,13 +14,13 @@ import (
 
 // FuzzMeta checks that node metadata is either rejected or survives a round trip.
 func FuzzMeta(f *testing.F) {
-	state := core.NodeState{Epoch: 7, Incarnation: 2, DataBytes: 1 << 40, HintBytes: 5, Release: "1.0.0", Problems: "2 disk_full \n"}
+	state := core.NodeState{Epoch: 7, Incarnation: 2, DataBytes: 1 << 40, HintBytes: 5, Release: "1.0.0", RESP: "db1:6379", Problems: "2 disk_full \n"}
 	f.Add(encodeMeta(core.Peer{Node: 3, State: state, Versions: version.Supported()}))
 	f.Add([]byte{metaVersion, 0, 0, 0, 0, 0})
 	f.Add([]byte{metaVersion + 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p, err := parseMeta(b)
-		if err != nil || len(p.State.Release) > maxReleaseBytes || len(p.State.Problems) > core.MaxProblemBytes {
+		if err != nil || len(p.State.Release) > maxReleaseBytes || len(p.State.Problems)+len(p.State.RESP) > core.MaxProblemBytes {
 			return
 		}
 		require.NotZero(t, p.Node)
@@ -36,8 +36,11 @@ func TestMetaFits(t *testing.T) {
 	long := strings.Repeat("x", 1000)
 	state := core.NodeState{Epoch: most, Incarnation: most, DataBytes: most, HintBytes: most, Release: long, Problems: long}
 	state.WriteDelay, state.Slow = math.MaxInt64, true
-	b := encodeMeta(core.Peer{Node: most, State: state, Versions: version.Window{Min: math.MaxUint32 - 1, Max: math.MaxUint32}})
-	require.LessOrEqual(t, len(b), memberlist.MetaMaxSize)
+	for size := range len(long) {
+		state.RESP = long[:size]
+		b := encodeMeta(core.Peer{Node: most, State: state, Versions: version.Window{Min: math.MaxUint32 - 1, Max: math.MaxUint32}})
+		require.LessOrEqual(t, len(b), memberlist.MetaMaxSize)
+	}
 }
 
 func TestPeerVersions(t *testing.T) {

@@ -21,24 +21,35 @@ const maxReleaseBytes = 48
 
 // encodeMeta encodes the metadata of p: the version byte, then node ID, epoch, incarnation, data
 // bytes and hint bytes as uvarints, then the compatibility window, the release and the problems as
-// strings, each preceded by its length. The last uvarint is twice the write delay in milliseconds,
-// plus 1 if the node is slow.
+// strings, each preceded by its length. A further uvarint is twice the write delay in milliseconds,
+// plus 1 if the node is slow. The Redis address follows as a string, unless it is empty.
 func encodeMeta(p core.Peer) []byte {
 	s := p.State
 	dst := []byte{metaVersion}
 	for _, n := range []uint64{p.Node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
 		dst = binary.AppendUvarint(dst, n)
 	}
+	redisAddr := truncate(s.RESP, core.MaxProblemBytes)
 	for _, text := range []string{
-		p.Versions.String(), s.Release[:min(len(s.Release), maxReleaseBytes)], s.Problems[:min(len(s.Problems), core.MaxProblemBytes)],
+		p.Versions.String(), truncate(s.Release, maxReleaseBytes), truncate(s.Problems, core.MaxProblemBytes-len(redisAddr)),
 	} {
-		dst = append(binary.AppendUvarint(dst, uint64(len(text))), text...)
+		dst = appendString(dst, text)
 	}
 	delay := uint64(s.WriteDelay.Milliseconds()) << 1
 	if s.Slow {
 		delay |= 1
 	}
-	return binary.AppendUvarint(dst, delay)
+	dst = binary.AppendUvarint(dst, delay)
+	if redisAddr == "" {
+		return dst
+	}
+	return appendString(dst, redisAddr)
+}
+
+func truncate(text string, size int) string { return text[:min(len(text), size)] }
+
+func appendString(dst []byte, text string) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(text))), text...)
 }
 
 // parseMeta decodes the output of encodeMeta. It ignores trailing bytes, which a newer version may
@@ -60,6 +71,7 @@ func parseMeta(b []byte) (p core.Peer, err error) {
 	}
 	delay := min(d.Uvarint(), math.MaxUint32) // 0 if it is missing
 	s.WriteDelay, s.Slow = time.Duration(delay>>1)*time.Millisecond, delay&1 != 0
+	s.RESP = string(d.Take(d.Count(1))) // empty if it is missing
 	if p.Node == 0 {
 		return core.Peer{}, errors.New("gossip metadata has the invalid node ID 0")
 	}

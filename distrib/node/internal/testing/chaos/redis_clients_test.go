@@ -115,15 +115,20 @@ func testCommandLineClients(t *testing.T, addr string) {
 	require.Equal(t, "1000\n", run("redis-cli", "get counter:__rand_int__"))
 }
 
-// testNodeClients downloads the packages in testdata/node/package.json.
+// installNodeClients copies testdata/node into a new directory in parent, downloads the packages of
+// its package.json, and returns the directory.
+func installNodeClients(t *testing.T, parent string) string {
+	dir := filepath.Join(parent, "node")
+	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/node")))
+	t.Setenv("PATH", filepath.Dir(testenv.NodeJS(t))+string(os.PathListSeparator)+os.Getenv("PATH"))
+	install := exec.CommandContext(t.Context(), "npm", "install", "--ignore-scripts", "--no-audit", "--no-fund")
+	install.Dir = dir
+	output(t, install)
+	return dir
+}
+
 func testNodeClients(t *testing.T, first, second string) {
 	testenv.Acceptance(t)
-	bin, dir := filepath.Dir(testenv.NodeJS(t)), t.TempDir()
-	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/node")))
-	t.Setenv("PATH", bin+string(os.PathListSeparator)+os.Getenv("PATH"))
-	for _, args := range [][]string{{"npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"}, {"node", "clients.js", first, second}} {
-		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Dir = dir
-		t.Log(output(t, cmd))
-	}
+	program := filepath.Join(installNodeClients(t, t.TempDir()), "clients.js")
+	t.Log(output(t, exec.CommandContext(t.Context(), testenv.NodeJS(t), program, first, second)))
 }

@@ -40,7 +40,7 @@ var outOfScope = map[string]string{
 	"SORT and OBJECT":   "sort sort_ro object",
 	"geo commands":      "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
 	"streams":           "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim",
-	"subscriptions":     "psubscribe pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+	"subscriptions":     "pubsub spublish ssubscribe sunsubscribe",
 	"TTLs of fields":    "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
 }
 

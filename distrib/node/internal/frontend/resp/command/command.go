@@ -155,7 +155,7 @@ var specs = withCollections(map[string]*spec{
 	"ping": {arity: -1, run: ping, keys: noKey},
 	"echo": {arity: 2, run: ping, keys: noKey},
 	"time": {arity: 1, run: currentTime, keys: noKey},
-	// No client can subscribe, so none receives the message.
+	// Clients can subscribe only to Sentinel's channels, on which only the server publishes.
 	"publish": {arity: 3, run: func(*Entry, [][]byte) Reply { return Int(0) }, keys: noKey},
 })
 

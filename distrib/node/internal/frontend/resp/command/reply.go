@@ -25,6 +25,7 @@ const (
 	KindSet
 	KindPairs // in RESP3, an array of arrays with two items each
 	KindDouble
+	KindPushes // any number of arrays, which RESP3 marks as out-of-band
 )
 
 // Reply is the result of a command.
@@ -32,7 +33,7 @@ type Reply struct {
 	Kind  Kind
 	Int   int64
 	Bytes []byte  // of a status, an error, a bulk string or a double
-	Items []Reply // of an array or a set, or the alternating halves of a map or of pairs
+	Items []Reply // of an array, a set or pushes, or the alternating halves of a map or of pairs
 }
 
 // Frequent replies.
@@ -67,6 +68,10 @@ func Array(items ...Reply) Reply { return Reply{Kind: KindArray, Items: items} }
 
 // Map returns a map of alternating keys and values.
 func Map(items ...Reply) Reply { return Reply{Kind: KindMap, Items: items} }
+
+// Pushes returns a sequence of arrays that the client receives one by one, such as the messages of
+// a subscription. Without any, the client receives nothing.
+func Pushes(arrays ...Reply) Reply { return Reply{Kind: KindPushes, Items: arrays} }
 
 // IsError reports whether r is an error.
 func (r Reply) IsError() bool { return r.Kind == KindError }
@@ -130,6 +135,15 @@ func (r Reply) Append(b []byte, version int) []byte {
 		b = header('*', int64(len(r.Items)/2))
 		for i := 0; i < len(r.Items); i += 2 {
 			b = Array(r.Items[i:i+2]...).Append(b, version)
+		}
+		return b
+	case r.Kind == KindPushes:
+		for _, array := range r.Items {
+			start := len(b)
+			b = array.Append(b, version)
+			if version == 3 {
+				b[start] = '>'
+			}
 		}
 		return b
 	case r.Kind != KindNull && r.Kind != KindNullArray:
