@@ -1,14 +1,17 @@
-# A daily backup. kustomization.yaml sets its location and the number of backups to keep.
+# Generated from deploy/helm/cambium. Do not edit.
+# To regenerate: go test ./distrib/node/internal/testing/runbook -run Manifests -update
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: cambium-backups
   labels:
-    app.kubernetes.io/name: cambium-kvctl
+    app.kubernetes.io/name: cambium
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # Up to BACKUP_KEEP + 1 full backups, because the oldest goes only once the new one is complete.
     requests: {storage: 100Gi}
 ---
 apiVersion: batch/v1
@@ -16,7 +19,7 @@ kind: CronJob
 metadata:
   name: cambium-backup
   labels:
-    app.kubernetes.io/name: cambium-kvctl
+    app.kubernetes.io/name: cambium
 spec:
   schedule: "0 3 * * *"
   timeZone: Etc/UTC
@@ -35,6 +38,7 @@ spec:
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
+          # Service links would add variables that start with CAMBIUM_.
           enableServiceLinks: false
           securityContext:
             runAsNonRoot: true
@@ -50,10 +54,25 @@ spec:
                 - topologyKey: kubernetes.io/hostname
                   labelSelector:
                     matchLabels: {app.kubernetes.io/name: cambium-kvctl}
+          volumes:
+            - name: tls
+              secret: {secretName: cambium-backup, defaultMode: 288} # 0440
+            - name: backups
+              persistentVolumeClaim: {claimName: cambium-backups}
           containers:
             - name: kvctl
-              image: cambium
+              image: "cambium:latest"
               imagePullPolicy: IfNotPresent
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              envFrom:
+                - configMapRef: {name: cambium-kvctl}
+                - secretRef: {name: cambium-s3, optional: true}
+              volumeMounts:
+                - {name: tls, mountPath: /etc/cambium, readOnly: true}
+                - {name: backups, mountPath: /backups}
               command:
                 - sh
                 - -ec
@@ -62,21 +81,9 @@ spec:
                   kvctl backup prune "$BACKUP_LOCATION" --keep "$BACKUP_KEEP" || true
                   kvctl backup create "$BACKUP_LOCATION"
                   kvctl backup prune "$BACKUP_LOCATION" --keep "$BACKUP_KEEP"
-              envFrom:
-                - configMapRef: {name: cambium-kvctl}
-                - secretRef: {name: cambium-s3, optional: true}
               resources:
-                requests: {cpu: 250m, memory: 512Mi}
-                limits: {memory: 2Gi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
-              volumeMounts:
-                - {name: backups, mountPath: /backups}
-                - {name: tls, mountPath: /etc/cambium, readOnly: true}
-          volumes:
-            - name: backups
-              persistentVolumeClaim: {claimName: cambium-backups}
-            - name: tls
-              secret: {secretName: cambium-backup, defaultMode: 288} # 0440
+                limits:
+                  memory: 2Gi
+                requests:
+                  cpu: 250m
+                  memory: 512Mi

@@ -1,4 +1,6 @@
-# A three-node cluster with mutual TLS. deploy/README.md shows how to create the secret cambium-tls.
+# Generated from deploy/helm/cambium. Do not edit.
+# To regenerate: go test ./distrib/node/internal/testing/runbook -run Manifests -update
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,6 +17,7 @@ spec:
   ports:
     - {name: grpc, port: 7800}
     - {name: http, port: 7801}
+    - {name: redis, port: 6379}
     - {name: metrics, port: 7805}
 ---
 # Applications connect here, and reach only the ready pods.
@@ -44,6 +47,18 @@ spec:
     matchLabels:
       app.kubernetes.io/name: cambium
 ---
+# These settings depend on the number of nodes. In the pod template, they would restart all nodes
+# when one is added.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: cambium-join
+  labels:
+    app.kubernetes.io/name: cambium
+data:
+  CAMBIUM_JOIN: cambium-0.cambium:7800,cambium-1.cambium:7800,cambium-2.cambium:7800
+  CAMBIUM_BOOTSTRAP_EXPECT: "3"
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -53,7 +68,7 @@ metadata:
 spec:
   serviceName: cambium
   replicas: 3
-  # No node of a new cluster becomes ready until all three have started.
+  # No node of a new cluster becomes ready until all have started.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -90,8 +105,14 @@ spec:
               app.kubernetes.io/name: cambium
       containers:
         - name: kvnode
-          image: cambium
+          image: "cambium:latest"
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          envFrom:
+            - configMapRef: {name: cambium-join}
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -102,15 +123,12 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: CAMBIUM_ADVERTISE
               value: $(CAMBIUM_NAME).cambium.$(POD_NAMESPACE).svc:7800
-            # Leave the next two settings as they are when you add nodes.
-            - name: CAMBIUM_JOIN
-              value: "cambium-0.cambium.$(POD_NAMESPACE).svc:7800,\
-                cambium-1.cambium.$(POD_NAMESPACE).svc:7800,\
-                cambium-2.cambium.$(POD_NAMESPACE).svc:7800"
-            - name: CAMBIUM_BOOTSTRAP_EXPECT
-              value: "3"
+            - name: CAMBIUM_HTTP
+              value: ":7801"
             - name: CAMBIUM_RESP
               value: ":6379"
+            - name: CAMBIUM_RESP_ADVERTISE
+              value: "cambium-client.$(POD_NAMESPACE).svc:6379"
             - name: CAMBIUM_TLS_CA
               value: /etc/cambium/ca.crt
             - name: CAMBIUM_TLS_CERT
@@ -137,14 +155,12 @@ spec:
             httpGet: {port: metrics, path: "/readyz?scope=replica"}
             periodSeconds: 5
             timeoutSeconds: 5
-          # The node derives its memory settings from the limit, which must be at least 512Mi.
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/cambium}
             - {name: tls, mountPath: /etc/cambium, readOnly: true}

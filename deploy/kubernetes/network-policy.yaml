@@ -1,3 +1,6 @@
+# Generated from deploy/helm/cambium. Do not edit.
+# To regenerate: go test ./distrib/node/internal/testing/runbook -run Manifests -update
+---
 # Limits the connections to the nodes. It has no effect unless the network plugin enforces policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -20,8 +23,11 @@ spec:
             matchLabels: {cambium-client: "true"}
         - namespaceSelector:
             matchLabels: {cambium-client: "true"}
-      ports: [{port: 7800}, {port: 7801}, {port: 6379}]
+      ports:
+        - port: 7800
+        - port: 7801
+        - port: 6379
     - from:
         - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: monitoring}
+            matchLabels: {kubernetes.io/metadata.name: "monitoring"}
       ports: [{port: 7805}]

@@ -4,7 +4,7 @@
 . deploy/test/load.sh
 . deploy/test/image.sh
 
-export KUBECONFIG=$work/kubeconfig KUBECACHEDIR=$work/kubecache
+export KUBECONFIG=$work/kubeconfig KUBECACHEDIR=$work/kubecache HELM_{CACHE,CONFIG,DATA}_HOME=$work/helm
 api=https://10.0.0.254:6443
 
 start_control_plane() {
@@ -77,13 +77,17 @@ END
   done
 }
 
+pods=(pod/cambium-{0,1,2})
+
+upgrade() { helm upgrade cambium deploy/helm/cambium --reuse-values --set "$1" >>kubernetes.log; }
+
 admin() { kubectl exec deploy/cambium-admin -- "$@"; }
 
 await_healthy() {
   prints . kubectl rollout status statefulset/cambium --timeout 5m
-  within 300 kubectl wait --for condition=Ready pod/cambium-{0,1,2}
+  within 300 kubectl wait --for condition=Ready "${pods[@]}"
   prints . admin kvctl doctor --wait 3m
-  prints '^0 0 0$' kubectl get pod cambium-{0,1,2} --output 'jsonpath={..restartCount}'
+  prints '^0( 0)+$' kubectl get "${pods[@]}" --output 'jsonpath={..restartCount}'
   await_progress
 }
 
@@ -106,6 +110,7 @@ serve_dns &
 
 say installation
 ln -s "$repo/deploy" deploy
+kubectl apply --dry-run=server --kustomize deploy/kubernetes >>kubernetes.log
 eval "$(documented deploy/README.md Kubernetes)" >>kubernetes.log
 prints . kubectl rollout status deployment/cambium-admin --timeout 5m
 await_healthy
@@ -118,6 +123,7 @@ token=$(kvctl cert create-token app --ca-dir certs)
 export CAMBIUM_ENDPOINT=$service:7800 CAMBIUM_CA=certs/ca.crt CAMBIUM_CERT=certs/client-admin.crt CAMBIUM_KEY=certs/client-admin.key
 within 60 prints '^OK$' redis-cli --tls --cacert certs/ca.crt -h $service -a "$token" set greeting hello
 prints '^hello$' curl -fsS --cacert certs/ca.crt --oauth2-bearer "$token" https://$service:7801/v1/kv/greeting
+prints "^$service$" redis-cli --tls --cacert certs/ca.crt -h $service -a "$token" sentinel get-master-addr-by-name cambium
 write_keys before
 kubectl port-forward cambium-0 17800:7800 &>port-forward.log &
 within 30 grep Forwarding port-forward.log
@@ -132,18 +138,32 @@ prints '^2$' grep -c '  ok  ' backups.log
 prints . admin kvctl backup restore /backups/cambium --into restored
 CAMBIUM_NAMESPACE=restored verify_keys
 
-say "a rolling restart under load"
+say "an upgrade of the chart under load"
 start_load ./checkedload "$(for pod in cambium-{0,1,2}; do echo $pod=$pod.cambium.default.svc:7800; done | paste -sd ,)"
 kubectl cordon h{1,2,3} >>kubernetes.log # keeps the first pod down until the load has made progress
-kubectl rollout restart statefulset/cambium >>kubernetes.log
+age-keygen --output backup.key 2>>kubernetes.log
+kubectl create secret generic backup-key --from-file backup.key >>kubernetes.log
+upgrade oneNodePerMachine=false,resources.requests.cpu=500m,backup.encryptionSecret=backup-key,backup.location=/backups/encrypted
 within 120 prints Pending kubectl get pod cambium-2
 await_progress
 kubectl uncordon h{1,2,3} >>kubernetes.log
 await_healthy
+back_up encrypted >>kubernetes.log
+prints '  ok  ' admin kvctl backup verify /backups/encrypted
+refuses encrypted admin env --unset CAMBIUM_ENCRYPTION_KEY kvctl backup verify /backups/encrypted
+
+say "a fourth node, as the chart's notes describe"
+mapfile -t notes < <(helm get notes cambium | sed -n '/^ADD A NODE/,/^REMOVE/s/^    //p')
+revision=$(kubectl get statefulset cambium --output 'jsonpath={.status.updateRevision}')
+for command in "${notes[@]:0:2}" "upgrade nodes=4" "${notes[@]:2}"; do eval "$command" &>>kubernetes.log; done
+prints "^$revision$" kubectl get statefulset cambium --output 'jsonpath={.status.updateRevision}'
+prints '^4$' jq '.members | length' <(kvctl cluster ring --output json)
+pods+=(pod/cambium-3)
+await_healthy
 
 say "deletion of all pods, whose names lead to their old addresses for 30 seconds"
 touch dns-frozen
-kubectl delete pod cambium-{0,1,2} >>kubernetes.log
+kubectl delete "${pods[@]}" >>kubernetes.log
 sleep 30
 rm dns-frozen
 await_healthy

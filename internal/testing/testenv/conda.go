@@ -36,6 +36,13 @@ func Valkey(t testing.TB, program string) string {
 	return condaTool(t, "valkey-server-9.1", program)
 }
 
+// Helm returns the path of helm. It is otherwise like Tool.
+func Helm(t testing.TB) string {
+	t.Helper()
+	Slow(t)
+	return condaTool(t, "kubernetes-helm-4.2", "helm")
+}
+
 // NodeJS returns the path of node, next to which is npm. It calls Missing if that is not installed.
 func NodeJS(t testing.TB) string {
 	t.Helper()

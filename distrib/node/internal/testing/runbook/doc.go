@@ -1,6 +1,6 @@
 // Package runbook tests the procedures of docs/operating/runbook.md and the monitoring files in
-// deploy/ with real kvnode and kvctl processes. It contains only tests. Those that start a cluster
-// run in make acceptance.
+// deploy/ with real kvnode and kvctl processes. It also renders the Helm chart. It contains only
+// tests. Those that start a cluster run in make acceptance.
 //
 //	c := startCluster(t, options{procedure: "Dead node"})
 //	data, load := c.writeDataset(1000), c.startLoad()
