@@ -1,13 +1,16 @@
 package tidy
 
 import (
+	"bufio"
 	"bytes"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -56,10 +59,11 @@ func fencedBlocks(doc string) (blocks []fenced, err error) {
 }
 
 // runnableDocuments lists the documents whose blocks a reader can run from top to bottom.
-var runnableDocuments = []string{"README.md", "docs/tutorial.md", "docs/engine/guide.md", "docs/engine/format.md", "docs/cluster/client.md"}
+var runnableDocuments = []string{"README.md", "docs/tutorial.md", "docs/engine/tutorial.md", "docs/engine/guide.md", "docs/engine/format.md"}
 
-// TestReadmeBlocks runs the blocks of each runnable document in order, in a new directory that
-// contains bin/. Blocks that start with make run at the root of the repository.
+// TestReadmeBlocks runs the blocks of each runnable document in order, in one shell. Its new
+// directory contains bin/, and is next to a link named cambium to the repository. Blocks that start
+// with make run at the root of the repository.
 func TestReadmeBlocks(t *testing.T) {
 	testenv.Slow(t)
 	testenv.ClearSettings()
@@ -73,11 +77,19 @@ func TestReadmeBlocks(t *testing.T) {
 			blocks, err := fencedBlocks(string(text))
 			require.NoError(t, err)
 			require.NotEmpty(t, blocks)
-			work := t.TempDir()
+			for _, b := range blocks {
+				for _, tool := range usesTool.FindAllStringSubmatch(b.text, -1) {
+					testenv.Tool(t, tool[1])
+				}
+			}
+			work := filepath.Join(t.TempDir(), "work")
+			require.NoError(t, os.Mkdir(work, 0o755))
+			require.NoError(t, os.Symlink(top, filepath.Join(work, "../cambium")))
 			require.NoError(t, os.Symlink(bin, filepath.Join(work, "bin")))
+			sh := startShell(t, work, bin)
 			for _, b := range blocks {
 				t.Run(fmt.Sprintf("line%d", b.line), func(t *testing.T) {
-					got := b.run(t, top, work)
+					got := b.run(t, top, sh)
 					if b.want != "" {
 						require.Equal(t, b.want, got, "%s:%d: output differs from the text block that follows", doc, b.line)
 					}
@@ -89,24 +101,60 @@ func TestReadmeBlocks(t *testing.T) {
 
 var usesTool = regexp.MustCompile(`(?m)^\s*(ldb|sst_dump|redis-cli|curl)\b`)
 
-// run executes the block in the directory work and returns its stdout.
-func (b *fenced) run(t *testing.T, top, work string) string {
+// run executes the block and returns its stdout. It only saves a Go block that names its file.
+func (b *fenced) run(t *testing.T, top string, sh *shell) string {
 	switch {
+	case strings.HasPrefix(b.text, "// main.go\n"):
+		require.NoError(t, os.WriteFile(filepath.Join(sh.dir, "main.go"), []byte(b.text), 0o644))
+		return ""
 	case b.lang == "go":
 		dir := newModule(t, b.text)
 		command(t, dir, "go", "build", "-ldflags=-s", "-o", "program", ".") // -s links faster
-		return command(t, work, filepath.Join(dir, "program"))
+		return command(t, sh.dir, filepath.Join(dir, "program"))
 	case strings.TrimSpace(b.text) == "make test":
 		t.Skip("make test-all runs make test itself")
 	case strings.HasPrefix(b.text, "make "):
 		testenv.Tool(t, "make")
-		work = top
+		return command(t, top, "bash", "-ec", b.text)
 	}
-	for _, tool := range usesTool.FindAllStringSubmatch(b.text, -1) {
-		testenv.Tool(t, tool[1])
-	}
-	const killJobs = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" // in case the block fails
-	return command(t, work, "bash", "-eu", "-o", "pipefail", "-c", killJobs+b.text)
+	return sh.run(t, b.text)
+}
+
+// shell is a bash process that keeps its variables and jobs between the blocks of a document.
+type shell struct {
+	dir, outputDir string
+	input          io.Writer
+	finished       *bufio.Reader // has a line for each block that has succeeded
+}
+
+// startShell starts a shell in dir, with bin in its path. The shell and its jobs end with the test.
+func startShell(t *testing.T, dir, bin string) *shell {
+	sh := &shell{dir: dir, outputDir: t.TempDir()}
+	cmd := exec.Command("bash", "-eu", "-o", "pipefail")
+	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Env = append(cmd.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "OUTPUT="+sh.outputDir)
+	input, err := cmd.StdinPipe()
+	require.NoError(t, err)
+	finished, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if all have ended
+		_ = cmd.Wait()
+	})
+	sh.input, sh.finished = input, bufio.NewReader(finished)
+	return sh
+}
+
+// run executes a script and returns its stdout. A failure ends the shell.
+func (sh *shell) run(t *testing.T, script string) string {
+	_, err := fmt.Fprintf(sh.input, "{\n%s} </dev/null >$OUTPUT/stdout 2>$OUTPUT/stderr\necho\n", script)
+	require.NoError(t, err, "an earlier block has failed")
+	_, err = sh.finished.ReadString('\n')
+	stdout, _ := os.ReadFile(filepath.Join(sh.outputDir, "stdout")) // missing after a syntax error
+	stderr, _ := os.ReadFile(filepath.Join(sh.outputDir, "stderr"))
+	require.NoError(t, err, "%s%s%s", script, stdout, stderr)
+	return string(stdout)
 }
 
 // command runs a program in dir and returns its stdout. If the program fails, so does the test.
