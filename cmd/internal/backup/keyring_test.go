@@ -194,6 +194,21 @@ func TestWrongKeyChangesNothing(t *testing.T) {
 	}
 }
 
+func TestDamageDoesNotTurnEncryptionOff(t *testing.T) {
+	t.Parallel()
+	c, store := newTestCluster(t, 1), memStore{}
+	name := manifestRef{c.backUpWith(store, withKeys(t, newSecret(t))).ID, true}.name()
+	intact, kv := store[name], c.client("")
+	for at := range 200 {
+		changed := bytes.Clone(intact)
+		changed[at] ^= 1
+		for _, store[name] = range [][]byte{changed, intact[:len(intact)-1-at]} {
+			_, err := Create(t.Context(), kv, store.locked(), patient)
+			require.ErrorIs(t, err, ErrEncryptionKey, "byte %d", at)
+		}
+	}
+}
+
 // TestKeyCheckSkipsUnreadableManifest checks that an old manifest that the store cannot return,
 // such as an archived one, does not prevent a backup.
 func TestKeyCheckSkipsUnreadableManifest(t *testing.T) {

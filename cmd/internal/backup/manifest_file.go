@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -77,6 +78,9 @@ func (r manifestRef) load(ctx context.Context, store Store, keys Keyring) (*mani
 	}
 	var file manifestFile
 	if json.Unmarshal(b, &file) != nil || file.SHA256 != hashOf(file.Manifest) {
+		if len(keys) == 0 && looksEncrypted(b) { // Create would skip a damaged backup, and write in clear
+			return nil, r.missingKey()
+		}
 		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, r.name())
 	}
 	body, k, err := r.decrypt(file.Manifest, keys)
@@ -94,6 +98,15 @@ func (r manifestRef) load(ctx context.Context, store Store, keys Keyring) (*mani
 	}
 	m.setKey(k)
 	return m, nil
+}
+
+// looksEncrypted reports whether a damaged file still has a field of an encryptedManifest.
+func looksEncrypted(file []byte) bool {
+	return bytes.Contains(file, []byte(`,"age":"`)) || bytes.Contains(file, []byte(`","hmac":"`))
+}
+
+func (r manifestRef) missingKey() error {
+	return fmt.Errorf("%w: backup %s is encrypted, but no key was given", ErrEncryptionKey, r.id)
 }
 
 func (r manifestRef) tooNew(format int) error {
@@ -114,7 +127,7 @@ func (r manifestRef) decrypt(body []byte, keys Keyring) ([]byte, *secretKey, err
 	case !isEncrypted:
 		return nil, nil, fmt.Errorf("%w: backup %s is not encrypted, so the given key cannot authenticate it", ErrEncryptionKey, r.id)
 	case len(keys) == 0:
-		return nil, nil, fmt.Errorf("%w: backup %s is encrypted, but no key was given", ErrEncryptionKey, r.id)
+		return nil, nil, r.missingKey()
 	}
 	plaintext, k, err := keys.decrypt(e.Ciphertext)
 	switch {

@@ -94,7 +94,7 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 const (
 	encryptionKeyFlag       = "encryption-key"
 	encryptionKeySuggestion = "set --encryption-key or CAMBIUM_ENCRYPTION_KEY only for an encrypted location, to a file with all of its keys; " +
-		"to start encrypting, use an empty location; to give up a backup whose key is lost, delete its file in manifests/"
+		"to start encrypting, use an empty location (docs/operating/backup.md#encrypt-backups)"
 )
 
 // readEncryptionKeys reads the file that the flag or its variable names. An empty name is an error,
