@@ -53,7 +53,7 @@ type Config struct {
 	// empty, the node does not serve that protocol.
 	RESP string
 	// RESPAdvertise is the host:port at which clients reach RESP, as Sentinel commands report it.
-	// The default is RESP. A wildcard host is replaced with that of the advertised gRPC address.
+	// The default is RESP, with the advertised gRPC host in place of a wildcard.
 	RESPAdvertise string
 	// RESPAllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	RESPAllowFlush bool

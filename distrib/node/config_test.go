@@ -102,6 +102,7 @@ func TestLoadConfigErrors(t *testing.T) {
 		{"operations: {bytes: 9MiB}", `c.yaml:1: operations.bytes is "9MiB": want 16MiB to 1024TiB`},
 		{"meta: {peer-port: 65536}", `c.yaml:1: meta.peer-port is "65536": want a port from 0 to 65535`},
 		{"name: n\ndir: d\nmeta: {client-port: 7803, peer-port: 7803}", "meta.client-port and meta.peer-port are both 7803"},
+		{"name: n\ndir: d\nresp-advertise: db1:6379", "resp-advertise is db1:6379, but resp is empty"},
 		{"hints: 5", `c.yaml:1: hints must be a mapping of key: value pairs`},
 		{"listen: 7800", `c.yaml:1: listen is "7800": want host:port (put an IPv6 address in brackets)`},
 		{"listen: 127.0.0.1:99999", `c.yaml:1: listen is "127.0.0.1:99999": invalid port "99999", want 0 to 65535`},

@@ -50,9 +50,9 @@ func (n *Node) startRESP() {
 		return
 	}
 	r.server = resp.New(n.respOptions())
-	directory, _ := n.redisDirectory()
-	r.server.SetDirectory(directory)
-	n.server.Every(nil, n.maintainRedisDirectory)
+	endpoints, _ := n.redisEndpoints()
+	r.server.SetEndpoints(endpoints)
+	n.server.Every(nil, n.maintainRedisEndpoints)
 	n.serving.Go(func() { r.server.Serve(r.listener) })
 	n.onClose(func() error {
 		r.stop()

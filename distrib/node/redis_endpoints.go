@@ -11,44 +11,44 @@ import (
 )
 
 const (
-	// directoryInterval is the time between two updates of the Redis server's directory.
-	directoryInterval = 250 * time.Millisecond
+	// endpointsInterval is the time between two updates of the Redis server's endpoints.
+	endpointsInterval = 250 * time.Millisecond
 	// maxSilence is the time for which a peer's answer counts. The node probes once per second.
 	maxSilence = 2 * time.Second
-	// A node is isolated after isolationChecks consecutive updates without a majority. After a
-	// pause, that leaves it the time to probe its peers.
-	isolationChecks = 3
+	// A node is in a minority after minorityChecks consecutive updates without a majority. After a
+	// pause of the process, this gives the node time to probe its peers.
+	minorityChecks = 3
 )
 
-// maintainRedisDirectory keeps the Redis server's directory current until ctx is done.
-func (n *Node) maintainRedisDirectory(ctx context.Context) {
+// maintainRedisEndpoints keeps the Redis server's endpoints current until ctx is done.
+func (n *Node) maintainRedisEndpoints(ctx context.Context) {
 	failedChecks := 0
 	for ctx.Err() == nil {
-		d, hasMajority := n.redisDirectory()
-		wasIsolated := failedChecks >= isolationChecks
+		d, hasMajority := n.redisEndpoints()
+		wasInMinority := failedChecks >= minorityChecks
 		failedChecks++
 		if hasMajority {
 			failedChecks = 0
 		}
-		d.Isolated = failedChecks >= isolationChecks
+		d.InMinority = failedChecks >= minorityChecks
 		switch {
-		case d.Isolated && !wasIsolated:
-			n.cfg.Logger.Warn("the node reaches no majority of the cluster; closing Redis connections so that their clients fail over")
-		case !d.Isolated && wasIsolated:
-			n.cfg.Logger.Info("the node reaches a majority again, and keeps its Redis connections")
+		case d.InMinority && !wasInMinority:
+			n.cfg.Logger.Warn("node reaches no majority of the cluster; closing Redis connections so that their clients fail over")
+		case !d.InMinority && wasInMinority:
+			n.cfg.Logger.Info("node reaches a majority again; no longer closing Redis connections")
 		}
-		n.redis.server.SetDirectory(d)
+		n.redis.server.SetEndpoints(d)
 		select {
 		case <-ctx.Done():
-		case <-time.After(directoryInterval):
+		case <-time.After(endpointsInterval):
 		}
 	}
 }
 
-// redisDirectory returns the Redis ports that the node knows from gossip, and whether the node
-// reaches a majority. Gossip covers all members, but needs longer for each further one that fails.
-// The clock monitor probes a sample of them in parallel.
-func (n *Node) redisDirectory() (d resp.Directory, hasMajority bool) {
+// redisEndpoints returns the Redis ports that the node knows from gossip, and whether the node
+// reaches a majority. Gossip covers all members, but detects simultaneous failures one after
+// another. The clock monitor probes a sample of them in parallel.
+func (n *Node) redisEndpoints() (d resp.Endpoints, hasMajority bool) {
 	s := n.server
 	self, t := s.Self().ID, s.View().Topology
 	peers := map[uint64]core.Peer{}
@@ -67,7 +67,9 @@ func (n *Node) redisDirectory() (d resp.Directory, hasMajority bool) {
 		}
 		if p.State.RESP != "" {
 			ready, _ := health.Readiness(health.Decode(m.Name, p.State.Problems), true)
-			d.Others = append(d.Others, resp.Endpoint{Name: m.Name, Addr: p.State.RESP, Up: up, Healthy: up && ready})
+			// Unless a majority has answered since, the fault may be this node's.
+			failed := !up && s.Time.ReachesMajority(time.Since(p.Since))
+			d.Others = append(d.Others, resp.Endpoint{Name: m.Name, Addr: p.State.RESP, Up: !failed, Healthy: up && ready})
 		}
 	}
 	return d, 2*down < len(t.Members) && s.Time.ReachesMajority(maxSilence)

@@ -3,6 +3,7 @@ package admission
 import (
 	"container/list"
 	"context"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"sync"
@@ -143,6 +144,19 @@ func Reset(c net.Conn) {
 		_ = tcp.Close()      // keeps a TLS connection from waiting to send its alert
 	}
 	_ = c.Close() // the reads and writes of c report the end
+}
+
+// CloseWrite tells the peer that c will send no more. If c does not wrap a TCP connection from
+// Limit, CloseWrite does nothing.
+func CloseWrite(c net.Conn) {
+	tcp := tcpOf(c)
+	if tcp == nil {
+		return
+	}
+	if secure, ok := c.(*tls.Conn); ok {
+		_ = secure.CloseWrite() // fails if c is closed
+	}
+	_ = tcp.CloseWrite() // likewise
 }
 
 // tcpOf returns the TCP connection below c, or nil.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -50,30 +51,33 @@ type conn struct {
 	certificate *certs.Identity // from the TLS handshake; may be nil
 	quit        bool            // close the connection after the current reply
 
-	// Other goroutines use these fields to end the connection. See dismiss.go.
-	dismissed  atomic.Bool
-	refusal    atomic.Pointer[command.Error]
-	atLevelOne atomic.Bool // a copy of the session's state
-	ended      chan struct{}
+	// Other goroutines use these fields to end the connection. See drain.go.
+	draining    atomic.Bool
+	refusal     atomic.Pointer[command.Error]
+	atLevelOne  atomic.Bool   // a copy of the session's state
+	drained     chan struct{} // closed by markDrained
+	drainedOnce sync.Once
 
 	// arguments covers the current command, and those that a transaction has queued.
 	arguments    claim
 	commandBytes int
 	watchdog     *admission.Watchdog
 
-	inRequest bool          // the first byte of a command has been read, but not its last
-	credit    time.Duration // how long reads of that command may still block
-	patience  time.Duration // how long reads between commands may still block after a dismissal
+	inRequest  bool          // the first byte of a command has been read, but not its last
+	credit     time.Duration // how long reads of that command may still block
+	idleCredit time.Duration // how long reads between commands may still block while draining
 }
 
 func (s *Server) serveConn(raw *socket) {
 	defer raw.Close()
 	c := &conn{
 		server: s, socket: raw, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate(),
-		ended: make(chan struct{}), patience: dismissalWait,
+		drained: make(chan struct{}), idleCredit: drainWait,
 	}
-	defer close(c.ended)
-	go raw.watchDelivery(c.ended)
+	defer c.markDrained()
+	done := make(chan struct{})
+	defer close(done)
+	go raw.watchDelivery(done)
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
@@ -140,7 +144,7 @@ func (c *conn) serveCommand() error {
 	if !isRejected && (err != nil || len(args) == 0) {
 		return err
 	}
-	c.holdIfDismissed()
+	c.holdIfDraining()
 	switch {
 	case overflows:
 		c.skip(args, errOverflow)
@@ -215,6 +219,7 @@ func (c *conn) finish(err error) {
 		_, _ = io.Copy(io.Discard, c.net)
 	}()
 	c.pipeline.close(reason)
+	admission.CloseWrite(c.net) // keeps a client's pool from reusing the connection
 	c.socket.awaitDelivery(inputEnded)
 	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		<-inputEnded
@@ -254,29 +259,29 @@ func (c *conn) Read(b []byte) (int, error) {
 		defer c.watchdog.Stop()
 	}
 	for {
-		dismissed := c.dismissed.Load()
+		draining := c.draining.Load()
 		began, deadline := time.Now(), time.Time{} // an idle connection has no deadline
 		if c.inRequest {
 			deadline = began.Add(c.credit)
-		} else if dismissed {
-			deadline = began.Add(c.patience)
+		} else if draining {
+			deadline = began.Add(c.idleCredit)
 		}
 		if err := c.net.SetReadDeadline(deadline); err != nil {
 			return 0, err
 		}
-		if dismissed != c.dismissed.Load() { // the new deadline may have replaced that of dismiss
+		if draining != c.draining.Load() { // the new deadline may have replaced that of startDrain
 			continue
 		}
 		n, err := c.net.Read(b)
 		waited := time.Since(began)
 		c.credit = min(requestGrace, c.credit-waited+time.Duration(n)*timePerByte)
-		if dismissed && !c.inRequest {
-			c.patience -= waited
+		if draining && !c.inRequest {
+			c.idleCredit -= waited
 		}
 		switch {
 		case n > 0 || !errors.Is(err, os.ErrDeadlineExceeded):
 			return n, err
-		case deadline.IsZero() || time.Now().Before(deadline): // dismiss has woken the reader
+		case deadline.IsZero() || time.Now().Before(deadline): // startDrain has woken the reader
 		case c.inRequest:
 			return 0, errSlowRequest
 		default:

@@ -72,10 +72,10 @@ var handlers = map[string]handler{
 
 	"sentinel|get-master-addr-by-name": {arity: 3, run: (*conn).masterAddress},
 	"sentinel|masters":                 {arity: 2, run: (*conn).masters},
-	"sentinel|master":                  aboutMaster((*Directory).describeMaster),
-	"sentinel|sentinels":               aboutMaster((*Directory).describeSentinels),
-	"sentinel|replicas":                aboutMaster((*Directory).describeReplicas),
-	"sentinel|slaves":                  aboutMaster((*Directory).describeReplicas),
+	"sentinel|master":                  aboutMaster((*Endpoints).describeMaster),
+	"sentinel|sentinels":               aboutMaster((*Endpoints).describeSentinels),
+	"sentinel|replicas":                aboutMaster((*Endpoints).describeReplicas),
+	"sentinel|slaves":                  aboutMaster((*Endpoints).describeReplicas),
 
 	"subscribe":    subscribe("subscribe", false),
 	"psubscribe":   subscribe("psubscribe", true),
@@ -134,7 +134,7 @@ func (c *conn) dispatch(args [][]byte) request {
 		return request{reply: c.reject(err)}
 	}
 	if !h.noBarrier {
-		c.pipeline.drain(c.isBacklogged)
+		c.pipeline.awaitIdle(c.isBacklogged)
 	}
 	if h.prepare == nil {
 		return request{reply: replyOrError(h.run(c, rest))}

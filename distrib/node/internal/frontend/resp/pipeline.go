@@ -153,8 +153,8 @@ func (p *pipeline) awaitRoom(isBacklogged func() bool, maxUnsent int) (overflows
 	return overflows, writeErr
 }
 
-// drain waits until all requests have finished.
-func (p *pipeline) drain(isBacklogged func() bool) {
+// awaitIdle waits until all requests have finished.
+func (p *pipeline) awaitIdle(isBacklogged func() bool) {
 	p.await(isBacklogged, func() bool { return len(p.requests) == 0 })
 }
 
@@ -293,7 +293,7 @@ func (p *pipeline) push(pushes command.Reply) {
 // close waits until all replies have been sent, or a write has failed. It then sends last, which
 // may be empty.
 func (p *pipeline) close(last []byte) {
-	p.drain(nil)
+	p.awaitIdle(nil)
 	p.update(func() { p.closed = true })
 	<-p.done
 	_ = p.write(last) // the connection ends anyway

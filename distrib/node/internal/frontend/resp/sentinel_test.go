@@ -15,23 +15,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// threeNodes returns the directory of n1 in a healthy cluster.
-func threeNodes() Directory {
-	return Directory{
+// threeNodes returns the endpoints of n1 in a healthy cluster.
+func threeNodes() Endpoints {
+	return Endpoints{
 		Self:   Endpoint{"n1", "db1:1", true, true},
 		Others: []Endpoint{{"n2", "[::2]:2", true, true}, {"n3", "db3:3", true, true}},
 	}
 }
 
-func isolated() Directory {
+func inMinority() Endpoints {
 	d := threeNodes()
-	d.Isolated = true
+	d.InMinority = true
 	return d
 }
 
 func withSentinel(t *testing.T, test func(c *pipeClient)) {
 	withPipeClient(t, newMapService(), func(c *pipeClient) {
-		c.server.SetDirectory(threeNodes())
+		c.server.SetEndpoints(threeNodes())
 		test(c)
 	})
 }
@@ -80,10 +80,11 @@ func TestSentinelCommands(t *testing.T) {
 		c.ask("HELLO 3")
 		require.Equal(c, "%10 "+master, c.ask("SENTINEL MASTER cambium"))
 
-		c.server.SetDirectory(isolated())
+		c.server.SetEndpoints(inMinority())
 		later := c.connect()
 		defer later.Close()
 		require.Equal(c, "*-1 *0", later.ask("SENTINEL get-master-addr-by-name cambium\nSENTINEL MASTERS"))
+		require.Contains(c, later.ask("SENTINEL MASTER cambium"), "-MASTERDOWN")
 	})
 }
 
@@ -94,13 +95,13 @@ func TestChoiceOfMaster(t *testing.T) {
 		for i, state := range states {
 			nodes = append(nodes, Endpoint{Name: fmt.Sprint(i), Up: state != 'd', Healthy: state == 'h'})
 		}
-		master, _ := (&Directory{Self: nodes[0], Others: nodes[1:]}).master()
+		master, _ := (&Endpoints{Self: nodes[0], Others: nodes[1:]}).master()
 		require.Equal(t, want, master.Name, states)
 	}
 }
 
 func TestSharedAddressIsListedOnce(t *testing.T) {
-	d := Directory{Self: Endpoint{Addr: "a:1"}, Others: []Endpoint{{Addr: "a:1"}, {Addr: "b:1"}, {Addr: "b:1"}}}
+	d := Endpoints{Self: Endpoint{Addr: "a:1"}, Others: []Endpoint{{Addr: "a:1"}, {Addr: "b:1"}, {Addr: "b:1"}}}
 	require.Equal(t, []Endpoint{{Addr: "b:1"}}, d.sentinels())
 }
 
@@ -109,6 +110,7 @@ func TestSubscriptions(t *testing.T) {
 		for _, refused := range []string{"SUBSCRIBE news", "SUBSCRIBE +sdown news", "SUBSCRIBE *", "PSUBSCRIBE __keyspace@0__:*"} {
 			require.Contains(c, c.ask(refused), "-ERR subscriptions are out of scope", refused)
 		}
+		require.Contains(c, c.ask("SUBSCRIBE"+strings.Repeat(" +sdown", maxSubscriptions+1)), "at most 64 subscriptions")
 		require.Equal(c, "*3 unsubscribe $-1 :0", c.ask("UNSUBSCRIBE"))
 		require.Equal(c, "*3 subscribe +switch-master :1 *3 subscribe +sdown :2", c.ask("SUBSCRIBE +switch-master +sdown"))
 		require.Equal(c, "*2 pong hello", c.ask("PING hello"))
@@ -122,22 +124,22 @@ func TestSubscriptions(t *testing.T) {
 
 		d := threeNodes()
 		d.Others[1].Up, d.Others[1].Healthy = false, false
-		c.server.SetDirectory(d)
-		c.server.SetDirectory(d)
+		c.server.SetEndpoints(d)
+		c.server.SetEndpoints(d)
 		require.Equal(c, "*3 message +switch-master cambium db3 3 db1 1", c.ask(""))
 		require.Equal(c, ">4 pmessage * +switch-master cambium db3 3 db1 1", other.ask(""))
 
 		require.Equal(c, "*3 unsubscribe +switch-master :1 *3 unsubscribe +sdown :0 +PONG", c.ask("UNSUBSCRIBE\nPING"))
 		require.Equal(c, "+RESET", other.ask("RESET"))
 		d.Others = nil
-		c.server.SetDirectory(d)
+		c.server.SetEndpoints(d)
 		require.Empty(c, c.ask("")+other.ask(""))
 	})
 }
 
 func TestSwitchFollowsRepliesInFlight(t *testing.T) {
 	withPipeClient(t, &scriptedService{value: []byte("v"), getDelay: time.Second}, func(c *pipeClient) {
-		c.server.SetDirectory(threeNodes())
+		c.server.SetEndpoints(threeNodes())
 		subscriber := c.connect()
 		defer subscriber.Close()
 		subscriber.ask("SUBSCRIBE +switch-master")
@@ -153,14 +155,14 @@ func TestSwitchFollowsRepliesInFlight(t *testing.T) {
 	})
 }
 
-func TestIsolatedNodeKeepsOnlyLevelOne(t *testing.T) {
+func TestMinorityKeepsOnlyLevelOne(t *testing.T) {
 	withSentinel(t, func(c *pipeClient) {
 		c.ask("CAMBIUM.CONSISTENCY one")
 		for _, command := range []string{"PING", "CAMBIUM.CONSISTENCY quorum", "CAMBIUM.CONSISTENCY one\nRESET", "SUBSCRIBE +switch-master"} {
 			other := c.connect()
 			defer other.Close()
 			other.ask(command)
-			c.server.SetDirectory(isolated())
+			c.server.SetEndpoints(inMinority())
 			require.Equal(c, "EOF", other.ask(""), command)
 		}
 		require.Equal(c, "$-1", c.ask("GET a"))
@@ -168,32 +170,47 @@ func TestIsolatedNodeKeepsOnlyLevelOne(t *testing.T) {
 }
 
 // A client without Sentinel has no other node, so a problem must not keep it from this one.
-func TestNodeWithProblemDismissesOnce(t *testing.T) {
+func TestNodeWithProblemDrainsOnce(t *testing.T) {
 	withSentinel(t, func(c *pipeClient) {
 		c.ask("PING")
 		d := threeNodes()
 		d.Self.Healthy = false
-		c.server.SetDirectory(d)
+		c.server.SetEndpoints(d)
 		require.Equal(c, "EOF", c.ask(""))
 		later := c.connect()
 		defer later.Close()
 		require.Equal(c, "*2 ::2 2", later.ask("SENTINEL get-master-addr-by-name cambium"))
-		c.server.SetDirectory(d)
+		c.server.SetEndpoints(d)
 		require.Equal(c, "$-1", later.ask("GET a"))
 	})
 }
 
-// TestDismissalNeverSplitsPipeline stops or isolates a node at a random time. A client repeats a
+func TestNodeWithProblemKeepsDrainingBehindLoadBalancer(t *testing.T) {
+	withSentinel(t, func(c *pipeClient) {
+		d := threeNodes()
+		d.Self.Healthy, d.Self.Addr = false, d.Others[0].Addr
+		for range 2 {
+			other := c.connect()
+			defer other.Close()
+			other.ask("SUBSCRIBE +switch-master")
+			c.server.SetEndpoints(d)
+			require.Equal(c, "EOF", other.ask(""))
+		}
+	})
+}
+
+// TestDrainNeverSplitsPipeline stops a node or cuts it off at a random time. A client repeats a
 // pipeline that lacks a reply, or whose first reply is TRYAGAIN. None of its writes may then have
 // been applied.
-func TestDismissalNeverSplitsPipeline(t *testing.T) {
+func TestDrainNeverSplitsPipeline(t *testing.T) {
+	writes := 0
 	for seed := range uint64(300) {
 		random, service := rand.New(rand.NewPCG(seed, 0)), newMapService()
 		withPipeClient(t, service, func(c *pipeClient) {
-			c.server.SetDirectory(threeNodes())
+			c.server.SetEndpoints(threeNodes())
 			c.do("PING\n")
 			time.AfterFunc(time.Duration(random.IntN(300_000))*time.Microsecond, []func(){
-				c.server.Close, func() { c.server.SetDirectory(isolated()) },
+				c.server.Close, func() { c.server.SetEndpoints(inMinority()) },
 			}[seed%2])
 			for first, ended := 0, false; !ended; {
 				size := 1 + random.IntN(1<<random.IntN(10))
@@ -203,11 +220,15 @@ func TestDismissalNeverSplitsPipeline(t *testing.T) {
 				for i := range size {
 					applied := service.has(fmt.Sprint(first + i))
 					require.Equal(c, !repeats && replies[i] == "+OK\r\n", applied, "seed %d, command %d of %d", seed, i, size)
+					if applied {
+						writes++
+					}
 				}
 				first += size
 			}
 		})
 	}
+	require.NotZero(t, writes)
 }
 
 // sendInSegments sets size keys, starting at the number first. It sends the pipeline in up to five

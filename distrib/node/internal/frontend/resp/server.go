@@ -16,7 +16,7 @@
 //     or a MULTI is one such function, and therefore atomic.
 //  5. The replies are sent in the order of the commands (pipeline.go).
 //
-// The server also acts as a Redis Sentinel, so that clients can fail over (sentinel.go).
+// The server also acts as a Redis Sentinel, so that clients can fail over (failover.go).
 //
 // docs/reference/redis.md lists the commands and the differences from Redis.
 //
@@ -110,18 +110,19 @@ type Server struct {
 
 	stopping context.Context // done once Close has been called
 	stop     context.CancelFunc
-	closing  context.Context // done once Close no longer lets commands continue
+	closing  context.Context // done executeGrace later, or once all connections have ended
 	close    context.CancelFunc
 
 	running     sync.WaitGroup
 	stopWorkers sync.Once
 	lastID      atomic.Int64
 
-	mu            sync.Mutex                // guards the fields below, and orders running.Go before Close
-	directory     atomic.Pointer[Directory] // may be read without mu
-	conns         map[*conn]struct{}
-	subscribers   map[*conn]*subscriber
-	lastDismissal time.Time
+	mu          sync.Mutex      // guards the fields below, and orders running.Go before Close
+	endpoints   *Endpoints      // never changed in place
+	handover    <-chan struct{} // from handOver, for the latest change of the master
+	conns       map[*conn]struct{}
+	subscribers map[*conn]*subscriber
+	lastDrain   time.Time
 }
 
 // New returns a server. The caller must close it.
@@ -146,7 +147,9 @@ func New(opts Options) *Server {
 	s.keyUses.seed = maphash.MakeSeed()
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)
-	s.directory.Store(&Directory{})
+	noHandover := make(chan struct{})
+	close(noHandover)
+	s.endpoints, s.handover = &Endpoints{}, noHandover
 	s.conns, s.subscribers = map[*conn]struct{}{}, map[*conn]*subscriber{}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.closing, s.close = context.WithCancel(context.Background())
@@ -159,7 +162,11 @@ const acceptRetryDelay = 100 * time.Millisecond
 // Serve accepts connections until Close is called, which also closes l. To limit the connections,
 // pass a listener from admission.Limit.
 func (s *Server) Serve(l net.Listener) {
-	defer context.AfterFunc(s.stopping, func() { _ = l.Close() })() // Accept returns the error
+	// A refused connection would make its client ask another Sentinel during the handover.
+	defer context.AfterFunc(s.stopping, func() {
+		s.awaitHandover()
+		_ = l.Close() // Accept returns the error
+	})()
 	for {
 		raw, err := l.Accept()
 		if err != nil {
@@ -170,14 +177,22 @@ func (s *Server) Serve(l net.Listener) {
 			time.Sleep(acceptRetryDelay)
 			continue
 		}
-		s.mu.Lock()
-		if s.stopping.Err() == nil {
-			s.running.Go(func() { s.serveConn(newSocket(raw)) })
-		} else {
+		if !s.startConn(raw) {
+			s.awaitHandover()
 			_ = raw.Close() // nothing was sent on it
 		}
-		s.mu.Unlock()
 	}
+}
+
+// startConn serves a connection in the background. It returns false if the server is stopping.
+func (s *Server) startConn(raw net.Conn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopping.Err() != nil {
+		return false
+	}
+	s.running.Go(func() { s.serveConn(newSocket(raw)) })
+	return true
 }
 
 // register adds a connection that has not read a command yet. It returns false if the server is
@@ -214,10 +229,10 @@ const (
 	closeGrace = 5 * time.Second
 )
 
-// Close closes each connection once its commands in flight have been answered, and stops the
-// script workers. Further calls do nothing.
+// Close lets each connection finish its pipeline for executeGrace, and resets it after closeGrace.
+// It then stops the script workers. Further calls do nothing.
 func (s *Server) Close() {
-	conns := s.dismissAll()
+	conns := s.drainAll()
 	refuse := time.AfterFunc(executeGrace, func() {
 		s.close()
 		for _, c := range conns {
@@ -237,19 +252,18 @@ func (s *Server) Close() {
 	s.stopWorkers.Do(s.workers.Close)
 }
 
-// dismissAll stops accepting connections. It sends the existing ones to another node, and returns
-// them.
-func (s *Server) dismissAll() []*conn {
+// drainAll stops accepting connections. It drains the existing ones, and returns them.
+func (s *Server) drainAll() []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping.Err() != nil {
 		return nil
 	}
 	s.stop()
-	d := *s.directory.Load()
+	d := *s.endpoints
 	d.Self.Up, d.Self.Healthy = false, false
-	s.directory.Store(&d)
+	s.endpoints = &d
 	conns := slices.Collect(maps.Keys(s.conns))
-	s.stepDown(conns)
+	s.handover = s.handOver(conns)
 	return conns
 }

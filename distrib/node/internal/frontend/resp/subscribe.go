@@ -13,8 +13,7 @@ const (
 	// maxSubscriptions limits the channels and patterns of one connection.
 	maxSubscriptions = 64
 
-	errNotSentinelChannel command.Error = "ERR subscriptions are out of scope and not supported by Cambium, " +
-		"except to Sentinel's channels, such as " + switchChannel
+	errNotSentinelChannel command.Error = "ERR subscriptions are out of scope: Cambium supports only Sentinel's channels, such as " + switchChannel
 )
 
 // sentinelChannels lists the channels on which Redis Sentinel publishes. This server publishes only

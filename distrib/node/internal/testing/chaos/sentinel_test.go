@@ -50,7 +50,7 @@ func goRedisSentinel(ctx context.Context, to sentinelTarget, prefix string, out 
 		workers.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				key := fmt.Sprintf("%s%d/%d", prefix, worker, n)
-				if value, err := client.Incr(ctx, key).Result(); err != nil {
+				if value, err := client.Incr(context.WithoutCancel(ctx), key).Result(); err != nil {
 					fmt.Fprintf(out, "%s error: %q\n", key, err)
 				} else {
 					fmt.Fprintln(out, key, value)
@@ -126,7 +126,7 @@ func (l *sentinelLog) restartCounts() {
 func TestSentinelFailover(t *testing.T) {
 	o := options(t, 3, 1, 1)
 	clients := map[string]sentinelClient{"go-redis": goRedisSentinel}
-	t.Run("other languages", func(t *testing.T) {
+	t.Run("install redis-py and ioredis", func(t *testing.T) {
 		testenv.Acceptance(t)
 		clients["redis-py"] = programSentinel(testenv.RedisPython(t), "testdata/sentinel.py")
 		clients["ioredis"] = programSentinel(testenv.NodeJS(t), filepath.Join(installNodeClients(t, o.Dir), "sentinel.js"))
@@ -152,7 +152,9 @@ func TestSentinelFailover(t *testing.T) {
 		defer balancer.Close()
 		forwarding.Go(func() { balance(balancer, c.nodes) })
 		to.addrs = []string{balancer.Addr().String()}
-		testFailover(t, c, to, clients, Fault{Kind: Partition, Node: 0})
+		for i := range c.nodes { // a client may be on any node
+			testFailover(t, c, to, clients, Fault{Kind: Partition, Node: i})
+		}
 	})
 }
 
@@ -186,7 +188,7 @@ func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[strin
 		running.Go(func() { l.read(r) })
 		running.Go(func() {
 			defer w.Close()
-			run(ctx, to, fmt.Sprintf("%s/%s/", f.Kind, name), w)
+			run(ctx, to, fmt.Sprintf("%s/%d/%s/", f.Kind, f.Node, name), w)
 		})
 		l.awaitProgress(t)
 	}
@@ -203,6 +205,9 @@ func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[strin
 	defer reader.Close()
 	for name, l := range logs {
 		t.Logf("%-9s %-8s resumed within %s; %d writes, errors: %.60q", f.Kind, name, l.longestGap.Round(10*time.Millisecond), len(l.acknowledged), l.errors)
+		if f.Kind == Restart && name != "redis-py" { // redis-py reports a closed connection by default
+			require.Empty(t, l.errors, name)
+		}
 		for _, key := range l.acknowledged {
 			value, err := reader.Get(t.Context(), key).Int()
 			require.NoError(t, err, "%s was acknowledged", key)

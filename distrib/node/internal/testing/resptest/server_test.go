@@ -127,7 +127,7 @@ func testCommands(_ *testing.T, _ *node.Node, s session) {
 		"select 0", "OK", "select 16", "ERR DB index", "auth x", "ERR AUTH called without", "hello 4", "NOPROTO", "client setname app", "OK",
 		"client getname", "app", "client kill x", "ERR unknown subcommand", "config get append*", `map\[appendfsync:always appendonly:yes\]`,
 		"command info get nosuch", `\[\[get 2 \[readonly\] 1 1 1\] <nil>\]`, "info server", "# Server\r\nredis_version:",
-		"cambium.namespace nosuch", "ERR [^:]*nosuch", "subscribe c", "ERR unknown command", "publish c m", "0",
+		"cambium.namespace nosuch", "ERR [^:]*nosuch", "subscribe c", "ERR subscriptions are out of scope", "publish c m", "0",
 		"command info rename msetnx", `\[\[rename 3 \[write\] 1 2 1\] \[msetnx -3 \[write\] 1 -1 2\]\]`,
 	)
 }

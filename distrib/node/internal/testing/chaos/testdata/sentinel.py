@@ -11,12 +11,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 prefix, workers, ca, token, *addresses = sys.argv[1:]
-security = {"password": token, "ssl": True, "ssl_ca_certs": ca}
+settings = {"socket_timeout": 3, "password": token, "ssl": True, "ssl_ca_certs": ca}
 sentinel = redis.Sentinel(
     [(host, int(port)) for host, port in (address.split(":") for address in addresses)],
     # By default, redis-py retries a dead Sentinel for up to 14 seconds before it asks the next.
-    sentinel_kwargs=security | {"retry": Retry(NoBackoff(), 0)},
-    **security,
+    sentinel_kwargs=settings | {"retry": Retry(NoBackoff(), 0)},
+    **settings,
 )
 client = sentinel.master_for("cambium")
 
