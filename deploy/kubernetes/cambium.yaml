@@ -160,7 +160,6 @@ spec:
               memory: 2Gi
             requests:
               cpu: "1"
-              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/cambium}
             - {name: tls, mountPath: /etc/cambium, readOnly: true}

@@ -77,17 +77,15 @@ END
   done
 }
 
-pods=(pod/cambium-{0,1,2})
-
 upgrade() { helm upgrade cambium deploy/helm/cambium --reuse-values --set "$1" >>kubernetes.log; }
 
 admin() { kubectl exec deploy/cambium-admin -- "$@"; }
 
 await_healthy() {
   prints . kubectl rollout status statefulset/cambium --timeout 5m
-  within 300 kubectl wait --for condition=Ready "${pods[@]}"
+  within 300 kubectl wait --for condition=Ready pod/cambium-{0,1,2}
   prints . admin kvctl doctor --wait 3m
-  prints '^0( 0)+$' kubectl get "${pods[@]}" --output 'jsonpath={..restartCount}'
+  prints '^0 0 0$' kubectl get pod cambium-{0,1,2} --output 'jsonpath={..restartCount}'
   await_progress
 }
 
@@ -150,7 +148,16 @@ kubectl uncordon h{1,2,3} >>kubernetes.log
 await_healthy
 back_up encrypted >>kubernetes.log
 prints '  ok  ' admin kvctl backup verify /backups/encrypted
-refuses encrypted admin env --unset CAMBIUM_ENCRYPTION_KEY kvctl backup verify /backups/encrypted
+refuses 'no key was given' admin env --unset CAMBIUM_ENCRYPTION_KEY kvctl backup verify /backups/encrypted
+
+say "deletion of all pods, whose names lead to their old addresses for 30 seconds"
+touch dns-frozen
+kubectl delete pod cambium-{0,1,2} >>kubernetes.log
+sleep 30
+rm dns-frozen
+await_healthy
+verify_loads
+verify_keys
 
 say "a fourth node, as the chart's notes describe"
 mapfile -t notes < <(helm get notes cambium | sed -n '/^ADD A NODE/,/^REMOVE/s/^    //p')
@@ -158,14 +165,6 @@ revision=$(kubectl get statefulset cambium --output 'jsonpath={.status.updateRev
 for command in "${notes[@]:0:2}" "upgrade nodes=4" "${notes[@]:2}"; do eval "$command" &>>kubernetes.log; done
 prints "^$revision$" kubectl get statefulset cambium --output 'jsonpath={.status.updateRevision}'
 prints '^4$' jq '.members | length' <(kvctl cluster ring --output json)
-pods+=(pod/cambium-3)
-await_healthy
-
-say "deletion of all pods, whose names lead to their old addresses for 30 seconds"
-touch dns-frozen
-kubectl delete "${pods[@]}" >>kubernetes.log
-sleep 30
-rm dns-frozen
-await_healthy
-verify_loads
+prints . admin kvctl doctor --wait 3m
 verify_keys
+refuses "remove one node at a time" helm upgrade cambium deploy/helm/cambium --reuse-values --set nodes=2

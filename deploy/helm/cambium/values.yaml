@@ -21,21 +21,24 @@ tolerations: []
 
 # A node takes its zone from its pod's label topology.kubernetes.io/zone, on its first start.
 # Kubernetes sets that label from version 1.35. Check the zones with kvctl cluster ring.
+# If a pod with a new volume must move to another zone, remove the node and let it join again.
 zones:
   # The zones in which nodes may run. An empty list allows all.
   names: []
   # If true, a pod stays pending until it can keep the nodes spread evenly over the zones.
   required: false
 
-# The volume of each node. Kubernetes does not allow an upgrade to change these values.
+# The volume of each node. An upgrade cannot change these values. To grow the volumes, edit their
+# claims, run kubectl delete statefulset NAME --cascade=orphan, and upgrade with the new size.
 storage:
   size: 50Gi
   # An empty name selects the default storage class.
   className: ""
 
-# A node derives its memory settings from the limit, which must be at least 512Mi.
+# A node derives its memory settings from the limit, which must be at least 512Mi. Kubernetes also
+# uses the limit as the request.
 resources:
-  requests: {cpu: "1", memory: 2Gi}
+  requests: {cpu: "1"}
   limits: {memory: 2Gi}
 
 # Further settings of the nodes, such as {name: CAMBIUM_RESP_ALLOW_FLUSH, value: "true"}.
@@ -55,7 +58,7 @@ tls:
     # An issuer that allows URIs, such as {kind: ClusterIssuer, name: vault}. Without one, the chart
     # creates a CA in the secret NAME-ca.
     issuerRef: {}
-    # A config map whose ca.crt replaces the issuer's CA on the nodes. Use it to add a CA for tokens.
+    # A config map whose ca.crt replaces the issuer's on the nodes. It can add a CA for tokens.
     caConfigMap: ""
 
 # The domain of the Kubernetes cluster, for the hosts in certificates.
@@ -102,7 +105,7 @@ backup:
     className: ""
   # An optional secret with the AWS_ variables. The default is NAME-s3.
   s3Secret: ""
-  # A secret whose backup.key encrypts the backups. Start with an empty location.
+  # A secret whose backup.key encrypts the backups. The location must hold no unencrypted backups.
   encryptionSecret: ""
   resources:
     requests: {cpu: 250m, memory: 512Mi}

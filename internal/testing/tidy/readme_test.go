@@ -148,7 +148,8 @@ func startShell(t *testing.T, dir, bin string) *shell {
 
 // run executes a script and returns its stdout. A failure ends the shell.
 func (sh *shell) run(t *testing.T, script string) string {
-	_, err := fmt.Fprintf(sh.input, "{\n%s} </dev/null >$OUTPUT/stdout 2>$OUTPUT/stderr\necho\n", script)
+	// Without the subshell, bash -e would ignore a failure on the left of a final &&.
+	_, err := fmt.Fprintf(sh.input, "{\n%s} </dev/null >$OUTPUT/stdout 2>$OUTPUT/stderr\n(exit $?)\necho\n", script)
 	require.NoError(t, err, "an earlier block has failed")
 	_, err = sh.finished.ReadString('\n')
 	stdout, _ := os.ReadFile(filepath.Join(sh.outputDir, "stdout")) // missing after a syntax error

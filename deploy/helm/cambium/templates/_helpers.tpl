@@ -1,18 +1,27 @@
-{{/* The prefix of all objects. With the suffix -backup, it fits the 52 characters of a CronJob. */}}
+{{/* The prefix of all objects. With the suffix -backup, it fits a CronJob's 52 characters. */}}
 {{- define "cambium.name" -}}
-{{- $chart := lower .Chart.Name -}}
-{{- $default := contains $chart .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $chart) -}}
-{{- .Values.fullnameOverride | default $default | replace "." "-" | trunc 45 | trimSuffix "-" -}}
+{{- $name := printf "%s-%s" .Release.Name .Chart.Name | lower | replace "." "-" | replace "_" "-" -}}
+{{- if and (eq .Chart.Name "cambium") (contains "cambium" .Release.Name) -}}
+{{- $name = trimSuffix "-cambium" $name -}}
+{{- end -}}
+{{- if gt (len $name) 45 -}}
+{{- $name = printf "%s-%s" (trunc 36 $name | trimSuffix "-") (sha256sum $name | trunc 8) -}}
+{{- end -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
+{{- if not (regexMatch "^[a-z]" $name) -}}
+{{- fail (printf "the name %s does not start with a letter: set fullnameOverride" $name) -}}
+{{- end -}}
+{{- $name -}}
 {{- end -}}
 
-{{/* The labels besides app.kubernetes.io/name, which is unique to the release and selects its pods. */}}
+{{/* The labels besides app.kubernetes.io/name, which is unique and selects the pods. */}}
 {{- define "cambium.labels" -}}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
-{{/* The metadata of an object. The argument is a list of the context and the suffix of its name. */}}
+{{/* The metadata of an object. It takes a list of the context and the suffix of its name. */}}
 {{- define "cambium.metadata" -}}
 {{- $root := first . -}}
 {{- $name := include "cambium.name" $root -}}
@@ -23,13 +32,13 @@ labels:
   {{- include "cambium.labels" $root | nindent 2 }}
 {{- end -}}
 
-{{/* The gRPC addresses of the first pods. The argument is a list of the context and their number. */}}
+{{/* The gRPC addresses of the first pods. It takes a list of the context and their number. */}}
 {{- define "cambium.addresses" -}}
 {{- $name := include "cambium.name" (first .) -}}
 {{- range $i := until (int (last .)) }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $name }}:7800{{ end -}}
 {{- end -}}
 
-{{/* The hosts in a node's certificate. The argument is a list of the context and the pod's name. */}}
+{{/* The hosts in a node's certificate. It takes a list of the context and the pod's name. */}}
 {{- define "cambium.hosts" -}}
 {{- $root := first . -}}
 {{- $name := include "cambium.name" $root -}}
@@ -77,7 +86,8 @@ securityContext:
 
 {{/* The fields that all containers have. */}}
 {{- define "cambium.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
+{{- $tag := .Values.image.tag -}}
+image: "{{ .Values.image.repository }}:{{ kindIs "string" $tag | ternary $tag (int64 $tag) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -100,7 +110,7 @@ resources:
 {{- if and .Values.backup.enabled (hasPrefix "/" .Values.backup.location) }}true{{ end -}}
 {{- end -}}
 
-{{/* The secret of a client. The argument is a list of the context and "admin" or "backup". */}}
+{{/* The secret of a client. It takes a list of the context and "admin" or "backup". */}}
 {{- define "cambium.clientSecret" -}}
 {{- get (first .).Values.tls (printf "%sSecret" (last .)) | default (printf "%s-%s" (include "cambium.name" (first .)) (last .)) -}}
 {{- end -}}
@@ -125,7 +135,7 @@ CAMBIUM_ENCRYPTION_KEY: /etc/cambium-backup/backup.key
 
 {{/*
 The fields that the backup job and the admin pod share. They end with the container, to which the
-caller adds its command and resources. The argument is a list of the context and "admin" or "backup".
+caller adds its command and resources. It takes a list of the context and "admin" or "backup".
 */}}
 {{- define "cambium.kvctlPod" -}}
 {{- $root := first . -}}

@@ -3,6 +3,11 @@
 {{- if and .Values.redis.enabled .Values.http.enabled (eq (int .Values.redis.port) (int .Values.http.port)) -}}
 {{- fail "redis.port and http.port are the same: use two different ports" -}}
 {{- end -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- if gt (sub .spec.replicas $.Values.nodes) 1 -}}
+{{- fail (printf "nodes is %d, but the cluster has %d: pass --reuse-values, or remove one node at a time" (int $.Values.nodes) (int .spec.replicas)) -}}
+{{- end -}}
+{{- end -}}
 # These settings depend on the number of nodes. In the pod template, they would restart all nodes
 # when one is added.
 apiVersion: v1

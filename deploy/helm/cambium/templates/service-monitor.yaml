@@ -2,10 +2,8 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "cambium.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- $metadata := include "cambium.metadata" (list . "") | fromYaml }}
+  {{- mergeOverwrite $metadata (dict "labels" .Values.serviceMonitor.labels) | toYaml | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -14,4 +12,9 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      # The alerts in deploy/prometheus need one job per cluster, whose name starts with cambium.
+      relabelings:
+        - action: replace
+          targetLabel: job
+          replacement: cambium/{{ .Release.Namespace }}/{{ include "cambium.name" . }}
 {{- end }}

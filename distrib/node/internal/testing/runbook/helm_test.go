@@ -126,6 +126,17 @@ dependencies:
 	}
 }
 
+func TestLongNamesStayDistinct(t *testing.T) {
+	prefix := strings.Repeat("x", 50)
+	other := render(t, prefix+"b", chart)
+	for key := range render(t, prefix+"a", chart) {
+		require.NotContains(t, other, key)
+		if name, ok := strings.CutPrefix(key, "CronJob/"); ok {
+			require.LessOrEqual(t, len(name), 52)
+		}
+	}
+}
+
 // TestChartRequestsUsableCertificates issues the certificates as cert-manager would, and loads
 // them as a node and kvctl do.
 func TestChartRequestsUsableCertificates(t *testing.T) {
