@@ -50,7 +50,7 @@ func (n *Node) startRESP() {
 		return
 	}
 	r.server = resp.New(n.respOptions())
-	endpoints, _ := n.redisEndpoints()
+	endpoints, _ := n.redisEndpoints(map[uint64]time.Time{})
 	r.server.SetEndpoints(endpoints)
 	n.server.Every(nil, n.maintainRedisEndpoints)
 	n.serving.Go(func() { r.server.Serve(r.listener) })

@@ -22,9 +22,9 @@ const (
 
 // maintainRedisEndpoints keeps the Redis server's endpoints current until ctx is done.
 func (n *Node) maintainRedisEndpoints(ctx context.Context) {
-	failedChecks := 0
+	failedChecks, lastReady := 0, map[uint64]time.Time{}
 	for ctx.Err() == nil {
-		d, hasMajority := n.redisEndpoints()
+		d, hasMajority := n.redisEndpoints(lastReady)
 		wasInMinority := failedChecks >= minorityChecks
 		failedChecks++
 		if hasMajority {
@@ -48,7 +48,10 @@ func (n *Node) maintainRedisEndpoints(ctx context.Context) {
 // redisEndpoints returns the Redis ports that the node knows from gossip, and whether the node
 // reaches a majority. Gossip covers all members, but detects simultaneous failures one after
 // another. The clock monitor probes a sample of them in parallel.
-func (n *Node) redisEndpoints() (d resp.Endpoints, hasMajority bool) {
+//
+// It records in lastReady when each peer was last without a critical problem. A peer counts as
+// healthy until it has had the time to hand over its clients.
+func (n *Node) redisEndpoints(lastReady map[uint64]time.Time) (d resp.Endpoints, hasMajority bool) {
 	s := n.server
 	self, t := s.Self().ID, s.View().Topology
 	peers := map[uint64]core.Peer{}
@@ -66,10 +69,13 @@ func (n *Node) redisEndpoints() (d resp.Endpoints, hasMajority bool) {
 			down++
 		}
 		if p.State.RESP != "" {
-			ready, _ := health.Readiness(health.Decode(m.Name, p.State.Problems), true)
+			if ready, _ := health.Readiness(health.Decode(m.Name, p.State.Problems), true); ready && up {
+				lastReady[m.ID] = time.Now()
+			}
+			healthy := up && time.Since(lastReady[m.ID]) < resp.MaxHandover
 			// Unless a majority has answered since, the fault may be this node's.
 			failed := !up && s.Time.ReachesMajority(time.Since(p.Since))
-			d.Others = append(d.Others, resp.Endpoint{Name: m.Name, Addr: p.State.RESP, Up: !failed, Healthy: up && ready})
+			d.Others = append(d.Others, resp.Endpoint{Name: m.Name, Addr: p.State.RESP, Up: !failed, Healthy: healthy})
 		}
 	}
 	return d, 2*down < len(t.Members) && s.Time.ReachesMajority(maxSilence)

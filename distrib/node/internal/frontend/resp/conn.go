@@ -35,8 +35,8 @@ const (
 	errSlowRequest protocolError = "the request is incomplete, or arrives too slowly"
 )
 
-// conn is a client's connection. Only its own goroutine, the reader, changes it. Running commands
-// read the session's caller and namespace, which only barriers change.
+// conn is a client's connection. Only its own goroutine, the reader, changes its plain fields.
+// Running commands read the session's caller and namespace, which only barriers change.
 type conn struct {
 	server   *Server
 	socket   *socket
@@ -219,8 +219,12 @@ func (c *conn) finish(err error) {
 		_, _ = io.Copy(io.Discard, c.net)
 	}()
 	c.pipeline.close(reason)
+	defer time.AfterFunc(lingerTime, c.markDrained).Stop() // even if the client is unreachable
+	isDelivered := c.socket.undelivered() == 0
 	admission.CloseWrite(c.net) // keeps a client's pool from reusing the connection
-	c.socket.awaitDelivery(inputEnded)
+	if !isDelivered {
+		c.socket.awaitDelivery(inputEnded)
+	}
 	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		<-inputEnded
 	}

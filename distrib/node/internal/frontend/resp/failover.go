@@ -12,23 +12,27 @@ import (
 // that connection ends. See https://redis.io/docs/latest/develop/reference/sentinel-clients/. Every
 // node can serve every key, so each names itself for as long as it can. When it stops doing so:
 //
-//  1. It drains its connections (drain.go), except for subscribers. Unless it is stopping, it keeps
-//     those at level one. It cannot tell which belong to clients in Sentinel mode.
+//  1. It drains its connections (drain.go), except for subscribers. It cannot tell which belong
+//     to clients in Sentinel mode. A node in a minority keeps those at level one.
 //  2. It reveals the change only once they have ended. Until then, queries for the master wait. A
 //     client that learns of a new master closes its connections, and repeats their commands.
 //  3. It publishes +switch-master, if it knows a node that can serve, and drains the subscribers.
 //
-// A node in a minority names no master, so that its clients ask another node. It repeats the steps,
-// because clients may still arrive. So does a node that shares the address of the master.
+// A node in a minority names no master, so that its clients ask another node.
+//
+// Clients may continue to arrive, so the node repeats the draining for a few seconds. It does not
+// stop while it is in a minority, or while a load balancer gives it the address of the master.
 //
 // A failed node cannot publish +switch-master, so the other nodes do.
 
 const (
-	// drainInterval is the time between two repetitions of the steps.
+	// drainInterval is the time between two repetitions of the draining.
 	drainInterval = time.Second
-	// maxHandover limits the wait in step 2, which a slow client could prolong. It exceeds
+	// drainPeriod is the time for which other nodes may still name a node that has stepped down.
+	drainPeriod = 2 * MaxHandover
+	// MaxHandover limits the wait in step 2, which a slow client could prolong. It exceeds
 	// commandTimeout.
-	maxHandover = 3 * time.Second
+	MaxHandover = 3 * time.Second
 )
 
 // Endpoint is the Redis port of a node.
@@ -48,7 +52,7 @@ type Endpoints struct {
 	// InMinority means that the node has recently reached no majority of the cluster.
 	InMinority bool
 
-	preferred string // the name of a node that remains the master while it is healthy
+	preferred string // the name of a node that remains the master unless another is in a better state
 }
 
 // master returns the node to which clients should connect. If all nodes have a problem, such as a
@@ -61,6 +65,7 @@ func (d *Endpoints) master() (e Endpoint, ok bool) {
 	for _, qualifies := range []func(Endpoint) bool{
 		func(e Endpoint) bool { return e.Healthy && e.Name == d.preferred },
 		func(e Endpoint) bool { return e.Healthy },
+		func(e Endpoint) bool { return e.Up && e.Name == d.preferred },
 		func(e Endpoint) bool { return e.Up },
 	} {
 		if i := slices.IndexFunc(nodes, qualifies); i >= 0 {
@@ -70,16 +75,9 @@ func (d *Endpoints) master() (e Endpoint, ok bool) {
 	return Endpoint{}, false
 }
 
-func (d *Endpoints) namesSelf() bool {
-	master, ok := d.master()
-	return ok && master == d.Self
-}
-
-// keepsDraining reports whether clients may continue to arrive that another node would serve
-// better.
-func (d *Endpoints) keepsDraining() bool {
-	master, _ := d.master()
-	return d.InMinority || (!d.Self.Healthy && master.Healthy && master.Addr == d.Self.Addr)
+// keepsClients reports whether no other node is likely to serve this node's clients better.
+func (d *Endpoints) keepsClients() bool {
+	return !d.InMinority && d.Self.Up && (d.Self.Healthy || !slices.ContainsFunc(d.Others, func(e Endpoint) bool { return e.Healthy }))
 }
 
 // failedSince returns the other nodes that were up in earlier, and are down or unlisted in d.
@@ -101,39 +99,55 @@ func (s *Server) SetEndpoints(d Endpoints) {
 		return
 	}
 	earlier := s.endpoints
-	// go-redis subscribes to its Sentinel. It would leave another master without a handover.
+	// If this node named itself again, go-redis would close its busy connections to the current
+	// master. It subscribes for as long as it uses this node as its Sentinel.
 	if master, ok := earlier.master(); ok && len(s.subscribers) > 0 {
 		d.preferred = master.Name
 	}
 	s.endpoints = &d
-	for _, e := range d.failedSince(earlier) {
-		s.announceSwitch(e)
+	master, _ := d.master()
+	mayGetClients := d.InMinority || master.Addr == d.Self.Addr || time.Since(s.steppedDown) < drainPeriod
+	switch {
+	case earlier.keepsClients() && !d.keepsClients():
+		s.steppedDown = time.Now()
+		s.handover = s.handOver(s.connsToDrain(earlier), true)
+	case !d.keepsClients() && mayGetClients && time.Since(s.lastDrain) >= drainInterval:
+		s.handOver(s.connsToDrain(earlier), false)
 	}
-	stepsDown := earlier.namesSelf() && !d.namesSelf()
-	if !stepsDown && (!d.keepsDraining() || time.Since(s.lastDrain) < drainInterval) {
-		return
+	select {
+	case <-s.handover:
+	default:
+		return // the handover ends with an announcement of its own
 	}
-	s.lastDrain = time.Now()
-	var conns []*conn
+	if !earlier.InMinority {
+		for _, e := range d.failedSince(earlier) {
+			s.announceSwitch(e)
+		}
+	}
+}
+
+// connsToDrain returns the connections for step 1. s.mu must be held.
+//
+// If the node has just lost its majority, their queued operations fail at once. Later clients are
+// spared, because they may have no other node, and some keys may still have a quorum.
+func (s *Server) connsToDrain(earlier *Endpoints) (conns []*conn) {
+	inMinority := s.endpoints.InMinority
 	for c := range s.conns {
-		if c.draining.Load() || (c.atLevelOne.Load() && s.subscribers[c] == nil) {
+		if inMinority && c.atLevelOne.Load() && s.subscribers[c] == nil {
 			continue
 		}
-		// Later clients may have no other node, and some keys may still have a quorum.
-		if d.InMinority && !earlier.InMinority {
+		if inMinority && !earlier.InMinority {
 			c.refuseOperations(errNoMajority)
 		}
 		conns = append(conns, c)
 	}
-	done := s.handOver(conns)
-	if stepsDown {
-		s.handover = done
-	}
+	return conns
 }
 
 // handOver starts the three steps for the given connections. It returns a channel that is closed
-// after the last one. s.mu must be held.
-func (s *Server) handOver(conns []*conn) <-chan struct{} {
+// after the last one. A repetition does not announce the switch. s.mu must be held.
+func (s *Server) handOver(conns []*conn, announce bool) <-chan struct{} {
+	s.lastDrain = time.Now()
 	var clients, subscribers []*conn
 	for _, c := range conns {
 		if s.subscribers[c] != nil {
@@ -143,7 +157,7 @@ func (s *Server) handOver(conns []*conn) <-chan struct{} {
 			c.startDrain()
 		}
 	}
-	done, deadline := make(chan struct{}), time.Now().Add(maxHandover)
+	done, deadline := make(chan struct{}), time.Now().Add(MaxHandover)
 	s.running.Go(func() {
 		defer close(done)
 		for _, c := range clients {
@@ -154,7 +168,9 @@ func (s *Server) handOver(conns []*conn) <-chan struct{} {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.announceSwitch(s.endpoints.Self)
+		if announce {
+			s.announceSwitch(s.endpoints.Self)
+		}
 		for _, c := range subscribers {
 			c.startDrain()
 		}

@@ -39,19 +39,25 @@ func TestFailoverRepeatsNoWrite(t *testing.T) {
 		d.Self.Healthy = false
 		s.SetEndpoints(d)
 	}
+	problemAndFailure := func(s *Server, d Endpoints) {
+		s.SetEndpoints(Endpoints{Self: d.Self, Others: append(d.Others, Endpoint{"c", "db3:1", true, true})})
+		problem(s, d)
+	}
 	minority := func(s *Server, d Endpoints) {
 		d.InMinority = true
 		s.SetEndpoints(d)
 	}
 	stop := func(s *Server, _ Endpoints) { s.Close() }
 	for seed, test := range []struct {
-		name          string
+		name, level   string
 		before, fault func(*Server, Endpoints)
 	}{
-		{"stop", (*Server).SetEndpoints, stop},
-		{"problem", (*Server).SetEndpoints, problem},
-		{"minority", (*Server).SetEndpoints, minority},
-		{"recovery", problem, (*Server).SetEndpoints},
+		{"stop", "linearizable", (*Server).SetEndpoints, stop},
+		{"problem", "linearizable", (*Server).SetEndpoints, problem},
+		{"problem at level one", "one", (*Server).SetEndpoints, problem},
+		{"problem while a third node fails", "linearizable", (*Server).SetEndpoints, problemAndFailure},
+		{"minority", "linearizable", (*Server).SetEndpoints, minority},
+		{"recovery", "linearizable", problem, (*Server).SetEndpoints},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -68,6 +74,9 @@ func TestFailoverRepeatsNoWrite(t *testing.T) {
 
 			client := redis.NewFailoverClient(&redis.FailoverOptions{
 				MasterName: masterName, SentinelAddrs: []string{a.Addr}, PoolSize: commands, ReadTimeout: -1,
+				OnConnect: func(ctx context.Context, c *redis.Conn) error {
+					return c.Do(ctx, "cambium.consistency", test.level).Err()
+				},
 			})
 			defer client.Close()
 			require.NoError(t, client.Ping(t.Context()).Err())

@@ -170,7 +170,7 @@ func TestMinorityKeepsOnlyLevelOne(t *testing.T) {
 }
 
 // A client without Sentinel has no other node, so a problem must not keep it from this one.
-func TestNodeWithProblemDrainsOnce(t *testing.T) {
+func TestNodeWithProblemStopsDraining(t *testing.T) {
 	withSentinel(t, func(c *pipeClient) {
 		c.ask("PING")
 		d := threeNodes()

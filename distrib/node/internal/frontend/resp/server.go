@@ -122,6 +122,7 @@ type Server struct {
 	handover    <-chan struct{} // from handOver, for the latest change of the master
 	conns       map[*conn]struct{}
 	subscribers map[*conn]*subscriber
+	steppedDown time.Time // when keepsClients last became false
 	lastDrain   time.Time
 }
 
@@ -252,7 +253,7 @@ func (s *Server) Close() {
 	s.stopWorkers.Do(s.workers.Close)
 }
 
-// drainAll stops accepting connections. It drains the existing ones, and returns them.
+// drainAll stops serving new connections. It drains the existing ones, and returns them.
 func (s *Server) drainAll() []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,6 +265,6 @@ func (s *Server) drainAll() []*conn {
 	d.Self.Up, d.Self.Healthy = false, false
 	s.endpoints = &d
 	conns := slices.Collect(maps.Keys(s.conns))
-	s.handover = s.handOver(conns)
+	s.handover = s.handOver(conns, true)
 	return conns
 }
