@@ -77,7 +77,7 @@ END
   done
 }
 
-upgrade() { helm upgrade cambium deploy/helm/cambium --reuse-values --set "$1" >>kubernetes.log; }
+upgrade() { helm upgrade cambium deploy/helm/cambium --reset-then-reuse-values --set "$1" >>kubernetes.log; }
 
 admin() { kubectl exec deploy/cambium-admin -- "$@"; }
 
@@ -167,4 +167,4 @@ prints "^$revision$" kubectl get statefulset cambium --output 'jsonpath={.status
 prints '^4$' jq '.members | length' <(kvctl cluster ring --output json)
 prints . admin kvctl doctor --wait 3m
 verify_keys
-refuses "remove one node at a time" helm upgrade cambium deploy/helm/cambium --reuse-values --set nodes=2
+refuses "remove one node at a time" helm upgrade cambium deploy/helm/cambium --reset-then-reuse-values --set nodes=2

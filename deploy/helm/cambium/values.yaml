@@ -1,5 +1,6 @@
 # deploy/README.md shows how to install this chart. NAME below is the prefix of all objects. It is
-# the release's name, followed by -cambium unless it contains that word.
+# the release's name, followed by -cambium unless it contains that word. For a subchart with an
+# alias, the alias always follows.
 
 # Replaces NAME. Changing NAME creates a new, empty cluster.
 fullnameOverride: ""

@@ -5,7 +5,7 @@
 {{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- if gt (sub .spec.replicas $.Values.nodes) 1 -}}
-{{- fail (printf "nodes is %d, but the cluster has %d: pass --reuse-values, or remove one node at a time" (int $.Values.nodes) (int .spec.replicas)) -}}
+{{- fail (printf "nodes is %d, but the cluster has %d: pass --reset-then-reuse-values, or remove one node at a time" (int $.Values.nodes) (int .spec.replicas)) -}}
 {{- end -}}
 {{- end -}}
 # These settings depend on the number of nodes. In the pod template, they would restart all nodes
@@ -69,6 +69,9 @@ spec:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ .Values.zones.required | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          {{- if and .Values.zones.required .Values.zones.names }}
+          minDomains: {{ len .Values.zones.names }}
+          {{- end }}
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: {{ $name }}

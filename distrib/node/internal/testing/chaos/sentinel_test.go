@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -138,7 +139,7 @@ func TestSentinelFailover(t *testing.T) {
 			for _, n := range slices.Concat(c.nodes[i:], c.nodes[:i]) {
 				to.addrs = append(to.addrs, n.respAddr)
 			}
-			testFailover(t, c, to, clients, Fault{Kind: kind, Node: i})
+			testFailover(t, c, to, clients, Fault{Kind: kind, Node: i}, func() {})
 		}
 	})
 	t.Run("behind a load balancer", func(t *testing.T) {
@@ -150,11 +151,10 @@ func TestSentinelFailover(t *testing.T) {
 		var forwarding sync.WaitGroup
 		defer forwarding.Wait()
 		defer balancer.Close()
-		forwarding.Go(func() { balance(balancer, c.nodes) })
+		var turn, step atomic.Int64 // all clients are on the first node until the fault
+		forwarding.Go(func() { balance(balancer, func() *node { return c.nodes[int(turn.Add(step.Load()))%len(c.nodes)] }) })
 		to.addrs = []string{balancer.Addr().String()}
-		for i := range c.nodes { // a client may be on any node
-			testFailover(t, c, to, clients, Fault{Kind: Partition, Node: i})
-		}
+		testFailover(t, c, to, clients, Fault{Kind: Partition, Node: 0}, func() { step.Store(1) })
 	})
 }
 
@@ -174,7 +174,7 @@ func startSentinelCluster(t *testing.T, o Options) (*cluster, sentinelTarget) {
 }
 
 // testFailover applies a fault until all clients have resumed, and then checks their writes.
-func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[string]sentinelClient, f Fault) {
+func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[string]sentinelClient, f Fault, beforeFault func()) {
 	require.NoError(t, poll(t.Context(), c.recovered))
 	ctx, stopClients := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -188,10 +188,11 @@ func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[strin
 		running.Go(func() { l.read(r) })
 		running.Go(func() {
 			defer w.Close()
-			run(ctx, to, fmt.Sprintf("%s/%d/%s/", f.Kind, f.Node, name), w)
+			run(ctx, to, fmt.Sprintf("%s/%s/", f.Kind, name), w)
 		})
 		l.awaitProgress(t)
 	}
+	beforeFault()
 	require.NoError(t, c.apply(ctx, f))
 	for _, l := range logs {
 		l.awaitProgress(t)
@@ -218,21 +219,21 @@ func testFailover(t *testing.T, c *cluster, to sentinelTarget, clients map[strin
 	}
 }
 
-// balance forwards the connections of l to the nodes in turn, without health checks. It returns
-// when l and all connections have been closed.
-func balance(l net.Listener, nodes []*node) {
+// balance forwards the connections of l, without health checks. It returns when l and all
+// connections have been closed.
+func balance(l net.Listener, next func() *node) {
 	var copying sync.WaitGroup
 	defer copying.Wait()
 	forward := func(to, from net.Conn) {
 		defer to.Close()
 		_, _ = io.Copy(to, from) // the client notices
 	}
-	for i := 0; ; i++ {
+	for {
 		client, err := l.Accept()
 		if err != nil {
 			return
 		}
-		server, err := net.Dial("tcp", nodes[i%len(nodes)].respAddr)
+		server, err := net.Dial("tcp", next().respAddr)
 		if err != nil {
 			client.Close()
 			continue

@@ -75,7 +75,7 @@ func TestChartPassesLint(t *testing.T) {
 func TestChartRejectsBadValues(t *testing.T) {
 	for _, value := range []string{
 		"replicas=3", "nodes=0", "storage.size=50", "redis.port=7800", "redis.port=7801", "http.port=80", "resources.limits=null",
-		"backup.keep=0", "backup.location=/tmp/backups", "tls.certManager.issuerRef.kind=Issuer",
+		"nodes=null", "resources=null", "backup.keep=0", "backup.location=/tmp/backups", "tls.certManager.issuerRef.kind=Issuer",
 	} {
 		out, err := exec.Command(testenv.Helm(t), "template", chart, "--set", value).CombinedOutput()
 		require.Error(t, err, value)
