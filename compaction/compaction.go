@@ -270,7 +270,8 @@ type Env struct {
 	Snapshots []uint64
 	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
 	// ReadDeadTables keeps Run from dropping a whole table of tombstones and expired values, which
-	// it otherwise does regardless of Snapshots. A concurrent backfill may add older entries.
+	// it otherwise does regardless of Snapshots. A concurrent backfill may add older entries, and a
+	// transaction may need the tombstones to detect a conflict.
 	ReadDeadTables bool
 	// Merger, if not nil, folds merge operands. Otherwise they are copied.
 	Merger Merger

@@ -101,7 +101,7 @@ func (m *merge) endChainBefore(ctx context.Context, key ikey.Key, value []byte) 
 			return m.writeChain(ctx, nil, false) // write handles the entity
 		}
 		absent := e.Expired(int64(m.env.NowMillis))
-		if !absent {
+		if !absent && !m.iter.keptOperand { // as in compactionIter.next
 			absent, _ = m.filter(key, e.Value) // fails only for a blob value
 		}
 		return m.writeChain(ctx, nil, absent)

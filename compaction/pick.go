@@ -23,14 +23,14 @@ type State struct {
 	// DropTried holds the damaged tables that could not be dropped, if nothing has changed since.
 	DropTried map[uint64]bool
 
-	AwaitsRepair  bool // the application may be about to repair a damaged table
-	Backfilling   bool // a backfill may add older entries, so tombstones must stay
-	BlobsUnknown  bool // Reclaimed is incomplete, so blob files must not be collected
-	DiskBlocked   bool // a due compaction does not fit on the disk
-	LeaveToManual bool // a manual compaction would rewrite the output
-	DelaysWrites  bool // the number of sorted runs slows down writes
-	BulkWrites    bool // more L0 tables will arrive soon, and no caller waits for compactions
-	AfterRestart  bool // no flush has run since the restart, and no caller waits for compactions
+	AwaitsRepair   bool // the application may be about to repair a damaged table
+	KeepDeadTables bool // tombstones must stay, even if they hide nothing; see Env.ReadDeadTables
+	BlobsUnknown   bool // Reclaimed is incomplete, so blob files must not be collected
+	DiskBlocked    bool // a due compaction does not fit on the disk
+	LeaveToManual  bool // a manual compaction would rewrite the output
+	DelaysWrites   bool // the number of sorted runs slows down writes
+	BulkWrites     bool // more L0 tables will arrive soon, and no caller waits for compactions
+	AfterRestart   bool // no flush has run since the restart, and no caller waits for compactions
 }
 
 // choice is the answer of a picker. The zero value leaves the decision to the next one.
@@ -78,7 +78,7 @@ func (s *State) dropDamaged() choice {
 func (s *State) awaitRepair() choice { return choice{postponed: s.AwaitsRepair} }
 
 func (s *State) deleteOnly() choice {
-	if s.Backfilling {
+	if s.KeepDeadTables {
 		return choice{}
 	}
 	return choice{plan: PickDeleteOnly(s.Version, s.Busy, s.NowMillis)}

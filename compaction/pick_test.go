@@ -282,7 +282,7 @@ func TestPickOrder(t *testing.T) {
 	}{
 		"a drop is cheapest":              {state: State{NowMillis: 10}, want: expired},
 		"a repair delays everything":      {state: State{NowMillis: 10, AwaitsRepair: true}, want: none, postponed: true},
-		"a backfill needs expired keys":   {state: State{NowMillis: 10, Backfilling: true}, want: l0},
+		"a backfill needs expired keys":   {state: State{NowMillis: 10, KeepDeadTables: true}, want: l0},
 		"a drop precedes a manual run":    {state: State{NowMillis: 10, LeaveToManual: true}, want: expired},
 		"the policy yields to manual run": {state: State{LeaveToManual: true}, want: none},
 		"the policy is next":              {want: l0},

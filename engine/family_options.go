@@ -43,8 +43,8 @@ type FamilyOptions struct {
 // Drop never receives the bytes of a merge operand, only the value that results from merging. It
 // may receive the base value before the operands are merged into it. If it drops the base value,
 // the operands apply to an absent key, as they do when a value expires. Compact cannot merge
-// operands if the operator fails, or while a transaction is open that began between them and their
-// base value. It then keeps the key, unless KeysOnly is set.
+// operands if the operator fails, if their base value has a TTL, or while a transaction is open
+// that began between them and their base value. Drop then never receives the result.
 type CompactionFilter struct {
 	// Drop reports whether to delete a value. It may be called many times for one value, and for
 	// values that have since been overwritten. It must be safe for concurrent use, and must not

@@ -106,6 +106,31 @@ func TestFilterAndOperandsAroundTransaction(t *testing.T) {
 	}
 }
 
+func TestFilterKeepsExpiringBaseBelowOperands(t *testing.T) {
+	db, _ := openWithFilter(t, engine.CompactionFilter{Drop: func(_, _ []byte) bool { return true }})
+	require.NoError(t, db.Put([]byte("k"), []byte("1"), &engine.WriteOptions{TTL: time.Hour}))
+	require.NoError(t, db.Merge([]byte("k"), []byte("2"), nil))
+	tx := db.Begin()
+	defer tx.Rollback()
+	require.NoError(t, db.Merge([]byte("k"), []byte("3"), nil))
+	require.NoError(t, db.Compact(nil, nil))
+	require.Equal(t, "k=1,2,3", content(t, db, nil))
+}
+
+func TestFilterKeepsEvidenceOfConflict(t *testing.T) {
+	db, _ := openWithFilter(t, engine.CompactionFilter{Drop: func(_, _ []byte) bool { return true }})
+	put(t, db, "job=1")
+	tx := db.Begin()
+	require.NoError(t, second(tx.Get([]byte("job"))))
+	require.NoError(t, db.Delete([]byte("job"), nil))
+	for range 2 {
+		require.NoError(t, db.Compact(nil, nil))
+		require.NoError(t, db.WaitIdle(t.Context()))
+	}
+	require.NoError(t, tx.Put([]byte("owner"), []byte("tx")))
+	require.ErrorIs(t, tx.Commit(), engine.ErrConflict)
+}
+
 // The compactions within Open must not use a rule that the program has yet to load.
 func TestFilterIsIdleDuringOpen(t *testing.T) {
 	var calls atomic.Int32

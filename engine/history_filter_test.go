@@ -85,6 +85,9 @@ func (g *generator) filterKeys() {
 	if !s.filters || g.damaged || r.empty() {
 		return
 	}
+	if g.oneIn(2) {
+		g.overwriteReadKey(r.family)
+	}
 	g.settle()
 	g.retryWithoutFaults(func() { g.call("WaitIdle", func() error { return s.db.WaitIdle(context.Background()) }) })
 	late, lateIsSnapshot := new(lateReader), g.oneIn(4)
@@ -109,15 +112,26 @@ func (g *generator) filterKeys() {
 			continue
 		}
 		delete(g.state, modelKey{r.family, key})
-		for _, tx := range g.txs {
-			if tx != nil { // no trace of an earlier conflict may remain
-				delete(tx.snapshot, modelKey{r.family, key})
-			}
-		}
 	}
 	g.resetModel(moment{families: slices.Clone(g.families), state: maps.Clone(g.state)})
 	g.checkContents()
+	if slot := g.rng.IntN(numSlots); g.txs[slot] != nil && g.oneIn(2) {
+		g.end(slot)
+	}
 	g.changeFaults()
+}
+
+// overwriteReadKey begins a transaction if a slot is free. The transaction reads a key, which is
+// then written. The filter must not erase the evidence of that conflict.
+func (g *generator) overwriteReadKey(f *modelFamily) {
+	slot, live := slices.Index(g.txs[:], nil), g.state.live(modelRange{family: f}, g.now)
+	if slot < 0 || len(live) == 0 {
+		return
+	}
+	g.begin(slot)
+	key := pick(g.rng, live...).key
+	g.getIn(modelView{snapshot: -1, txSlot: slot, tx: g.txs[slot], state: g.txs[slot].state}, f, key)
+	g.write(pick(g.rng, newDelete(f, key), modelWrite{family: f, kind: engine.BatchPut, key: key, value: g.value(20)}))
 }
 
 // newFilterRule chooses the keys to drop, and returns those that a compaction of r must drop.
@@ -145,6 +159,11 @@ func (g *generator) newFilterRule(r modelRange, opensSnapshot bool) (_ *filterRu
 			return ok && fmt.Sprint(v) == fmt.Sprint(g.state[modelKey{f, key}])
 		})
 		required[key] = r.contains(e.key) && !opensSnapshot && !mayBeSeen
+	}
+	for _, key := range f.keys { // a transaction may still see the old value of a deleted key
+		if _, isLive := g.state.get(f, key, g.now); !isLive && g.oneIn(oneIn) {
+			rule.drops[string(key)] = nil
+		}
 	}
 	return rule, required
 }

@@ -166,6 +166,14 @@ func (s *snapshots) firstUnseenSeq() (seq uint64) {
 	return seq
 }
 
+// isPinnedByTransaction reports whether an open transaction may see values that a compaction filter
+// has dropped from f. A tombstone that hides nothing may then be the only evidence of a conflict.
+func (f *Family) isPinnedByTransaction() bool {
+	return f.settings.filter.Drop != nil && slices.ContainsFunc(f.db.snaps.open(), func(s *snapshotState) bool {
+		return s.use == forTransaction && s.pinnedState(f) != nil
+	})
+}
+
 // closePinned closes the snapshots that would keep the files of a closed database open.
 func (s *snapshots) closePinned() {
 	for _, open := range s.open() {
