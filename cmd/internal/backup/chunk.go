@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
+	"strings"
 	"syscall"
 
 	"google.golang.org/protobuf/proto"
@@ -17,6 +19,8 @@ const (
 	chunkDir, indexDir, damagedDir = "chunks", "indexes", "damaged"
 	// chunkBytes is the size of the records at which a chunk ends.
 	chunkBytes = 4 << 20
+	// maxChunkBytes leaves room for a last record with the most siblings of the largest size.
+	maxChunkBytes = math.MaxInt32
 )
 
 // object describes the content of a stored api.BackupChunk.
@@ -37,6 +41,12 @@ type chunk struct {
 }
 
 func (c chunk) hasIndex() bool { return c.Index != object{} }
+
+// isValid reports whether the name and the size of c are safe to use. An unencrypted manifest may
+// be forged.
+func (c chunk) isValid() bool {
+	return !strings.ContainsAny(c.file(), `/\`) && strings.Trim(c.file(), ".") != "" && 0 <= c.Bytes && c.Bytes <= maxChunkBytes
+}
 
 // index returns the chunk that has the records of c without their siblings.
 func (c chunk) index() chunk {

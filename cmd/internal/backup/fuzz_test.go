@@ -2,6 +2,7 @@ package backup
 
 import (
 	"encoding/json"
+	"path"
 	"strings"
 	"testing"
 
@@ -20,6 +21,8 @@ func FuzzObjects(f *testing.F) {
 	require.NoError(f, err)
 	f.Add(seed)
 	f.Add([]byte(`{"format":3,"id":"1","state":"complete","shards":[{"layers":[[{"sha256":"a","bytes":1,"index":{"sha256":"b"}}]]}]}`))
+	f.Add([]byte(`{"format":3,"id":"1","state":"complete","shards":[{"layers":[[{"sha256":"../../a"}]]}]}`))
+	f.Add([]byte(`{"format":3,"id":"1","state":"complete","shards":[{"layers":[[{"sha256":"a","index":{"sha256":".."}}]]}]}`))
 	f.Add([]byte(`{"format":4,"age":"YWdlLWVuY3J5cHRpb24ub3JnL3YxCg==","hmac":""}`))
 	keys, err := ParseKeyring(strings.NewReader(newSecret(f)))
 	require.NoError(f, err)
@@ -32,6 +35,10 @@ func FuzzObjects(f *testing.F) {
 		store := memStore{c.name(): stored, c.index().name(): stored, manifestRef{"1", true}.name(): file}
 		_, _ = Verify(t.Context(), store, "", Options{}) // must not panic
 		_, _ = Verify(t.Context(), store, "", Options{Keyring: keys})
+		for name := range store {
+			require.Equal(t, path.Clean(name), name)
+			require.Equal(t, 1, strings.Count(name, "/"), "%s is outside the location's directories", name)
+		}
 
 		var totals shard
 		r, err := readShard(t.Context(), store, exportOrder, [][]chunk{{c}, {c.index()}}, nil)

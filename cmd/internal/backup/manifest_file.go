@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"filippo.io/age"
 )
@@ -95,6 +96,8 @@ func (r manifestRef) load(ctx context.Context, store Store, keys Keyring) (*mani
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, r.name(), err)
 	case m.ID != r.id || r.complete != (m.State == Complete):
 		return nil, fmt.Errorf("%w: %s holds the %s backup %s", ErrDamaged, r.name(), m.State, m.ID)
+	case slices.ContainsFunc(m.chunks(), func(c chunk) bool { return !c.isValid() }):
+		return nil, fmt.Errorf("%w: %s has an invalid reference to a chunk", ErrDamaged, r.name())
 	}
 	m.setKey(k)
 	return m, nil
