@@ -110,7 +110,9 @@ func TestSubscriptions(t *testing.T) {
 		for _, refused := range []string{"SUBSCRIBE news", "SUBSCRIBE +sdown news", "SUBSCRIBE *", "PSUBSCRIBE __keyspace@0__:*"} {
 			require.Contains(c, c.ask(refused), "-ERR subscriptions are out of scope", refused)
 		}
-		require.Contains(c, c.ask("SUBSCRIBE"+strings.Repeat(" +sdown", maxSubscriptions+1)), "at most 64 subscriptions")
+		for _, name := range []string{"SUBSCRIBE", "UNSUBSCRIBE"} {
+			require.Contains(c, c.ask(name+strings.Repeat(" +sdown", maxSubscriptions+1)), fmt.Sprint("at most ", maxSubscriptions))
+		}
 		require.Equal(c, "*3 unsubscribe $-1 :0", c.ask("UNSUBSCRIBE"))
 		require.Equal(c, "*3 subscribe +switch-master :1 *3 subscribe +sdown :2", c.ask("SUBSCRIBE +switch-master +sdown"))
 		require.Equal(c, "*2 pong hello", c.ask("PING hello"))

@@ -13,7 +13,8 @@ const (
 	// maxSubscriptions limits the channels and patterns of one connection.
 	maxSubscriptions = 64
 
-	errNotSentinelChannel command.Error = "ERR subscriptions are out of scope: Cambium supports only Sentinel's channels, such as " + switchChannel
+	errTooManySubscriptions command.Error = "ERR a connection may have at most 64 subscriptions"
+	errNotSentinelChannel   command.Error = "ERR subscriptions are out of scope: Cambium supports only Sentinel's channels, such as " + switchChannel
 )
 
 // sentinelChannels lists the channels on which Redis Sentinel publishes. This server publishes only
@@ -59,7 +60,7 @@ func subscribe(name string, isPattern bool) handler {
 			}
 			confirmations.Items = append(confirmations.Items, confirmation(name, command.Bulk(arg), len(next)))
 			if len(next) > maxSubscriptions || len(confirmations.Items) > maxSubscriptions {
-				return command.Null, command.Errorf("ERR a connection may have at most %d subscriptions", maxSubscriptions)
+				return command.Null, errTooManySubscriptions
 			}
 		}
 		c.setSubscriptions(next, confirmations)
@@ -70,6 +71,9 @@ func subscribe(name string, isPattern bool) handler {
 // unsubscribe returns the handler of UNSUBSCRIBE or PUNSUBSCRIBE.
 func unsubscribe(name string, isPattern bool) handler {
 	return handler{arity: -1, whileSubscribed: true, run: func(c *conn, args [][]byte) (command.Reply, error) {
+		if len(args) > maxSubscriptions {
+			return command.Null, errTooManySubscriptions
+		}
 		if len(args) == 0 {
 			for _, s := range c.subscriptions {
 				if s.isPattern == isPattern {

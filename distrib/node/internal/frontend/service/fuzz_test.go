@@ -1,6 +1,7 @@
 package service
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -20,6 +21,9 @@ func FuzzRequests(f *testing.F) {
 		statusRequest(&api.OpStatusRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
 		reserve(&api.ReserveRequest{Key: []byte("k"), Delete: true}), put(&api.PutRequest{Key: []byte("k"), Ticket: make([]byte, 40)}),
 		put(&api.PutRequest{Key: []byte("set"), Type: api.ValueType_SET, Value: []byte("\x00\x00\x00\x01\x00\x00\x00\x01a")}),
+		{Op: &api.SessionRequest_Txn{Txn: &api.TxnRequest{OpId: make([]byte, 16), KeepKeys: true, Turn: math.MaxUint64, Items: []*api.TxnItem{
+			{Key: []byte("a"), Expect: &api.TxnItem_ExpectAbsent{ExpectAbsent: true}, Write: &api.TxnItem_Value{Value: []byte("v")}}, {Key: []byte("b")},
+		}}}},
 		batchOf(putOf(5, "a"), batchOf(putOf(6, "b")), getOf(7, "a")),
 	} {
 		b, err := proto.Marshal(q)

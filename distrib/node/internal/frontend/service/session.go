@@ -243,7 +243,9 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 	case *api.SessionRequest_Batch:
 		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
-	size := operationOverhead + t.encodedBytes
+	// A decoded item takes far more memory than its smallest encoding.
+	items := len(q.GetTxn().GetItems()) + len(q.GetTxnStatus().GetItems())
+	size := operationOverhead*(1+items) + t.encodedBytes
 	p, f := s.admit(ss.stream.Context(), q, limits{s.limit, &ss.limit, size, ss.id})
 	if f != nil {
 		s.recordMetrics(q, f, now)
@@ -254,7 +256,7 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 	t.session = ss
 	t.deadline = ss.deadline
 	t.receivedAt = now
-	t.held = held{permit: p, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
+	t.held = held{permit: p, request: ss.message.Split(t.encodedBytes), response: ss.responses.Reservation()}
 	return true
 }
 
