@@ -182,3 +182,6 @@ func (db *DB) CompactionBlocked() bool {
 	db.scheduler.Schedule()
 	return db.disk.CompactionBlocked.Load()
 }
+
+// ManifestNum returns the number of the manifest that the database uses.
+func (db *DB) ManifestNum() uint64 { return db.set.ManifestNum() }

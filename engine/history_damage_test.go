@@ -162,6 +162,11 @@ func (g *generator) damageOpen() {
 		}
 		if len(names) == 0 || g.oneIn(8) {
 			names = g.filesOf(pick(g.rng, filename.Manifest, filename.Manifest, filename.Current, filename.Log))
+			// A flush may be writing the next manifest. Verify skips a file that is created meanwhile.
+			names = slices.DeleteFunc(names, func(name string) bool {
+				kind, num, _ := filename.Parse(path.Base(name))
+				return kind == filename.Manifest && num > s.db.ManifestNum()
+			})
 		}
 		if names = slices.DeleteFunc(names, g.holdsFutureRecord); len(names) > 0 {
 			g.damage(names)
