@@ -187,6 +187,9 @@ func (f *Family) runManual(
 			defer db.panicked.recoverAfter()
 			return pick(version)
 		}()
+		if db.panicked.err() != nil { // arbitrary comparisons may have produced an invalid plan
+			plan = nil
+		}
 		if plan == nil {
 			return nil, false
 		}

@@ -146,6 +146,7 @@ func TestFilterIsIdleDuringOpen(t *testing.T) {
 	for range 30 {
 		calls.Store(0)
 		db := open(t, "db", opts)
+		db.PauseCompactions() // leaves the small tables to the next Open
 		put(t, db, "k=1")
 		require.NoError(t, db.Close())
 	}
