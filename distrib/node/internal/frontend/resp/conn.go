@@ -81,10 +81,17 @@ func (s *Server) serveConn(raw *socket) {
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
-	if !s.register(c) {
+	handover, ok := s.register(c)
+	if !ok {
 		return
 	}
 	defer s.unregister(c)
+	select {
+	case <-handover:
+	default: // the client may be about to close this connection, and to repeat its commands
+		<-handover
+		time.Sleep(lingerTime)
+	}
 	c.parser = parser{bufio.NewReaderSize(c, readBufferBytes), c.reserve}
 	c.pipeline = s.startPipeline(c.net)
 	c.resetMemory()

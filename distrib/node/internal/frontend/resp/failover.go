@@ -14,8 +14,9 @@ import (
 //
 //  1. It drains its connections (drain.go), except for subscribers. It cannot tell which belong
 //     to clients in Sentinel mode. A node in a minority keeps those at level one.
-//  2. It reveals the change only once they have ended. Until then, queries for the master wait. A
-//     client that learns of a new master closes its connections, and repeats their commands.
+//  2. It reveals the change only once they have ended. Until then, queries for the master and new
+//     connections wait. A client that learns of a new master closes its connections, and repeats
+//     their commands.
 //  3. It publishes +switch-master, if it knows a node that can serve, and drains the subscribers.
 //
 // A node in a minority names no master, so that its clients ask another node.

@@ -74,6 +74,10 @@ func TestFailoverRepeatsNoWrite(t *testing.T) {
 
 			client := redis.NewFailoverClient(&redis.FailoverOptions{
 				MasterName: masterName, SentinelAddrs: []string{a.Addr}, PoolSize: commands, ReadTimeout: -1,
+				Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) {
+					time.Sleep(20 * time.Millisecond) // lets a dial span the fault
+					return new(net.Dialer).DialContext(ctx, network, addr)
+				},
 				OnConnect: func(ctx context.Context, c *redis.Conn) error {
 					return c.Do(ctx, "cambium.consistency", test.level).Err()
 				},

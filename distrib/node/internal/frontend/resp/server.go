@@ -196,16 +196,16 @@ func (s *Server) startConn(raw net.Conn) bool {
 	return true
 }
 
-// register adds a connection that has not read a command yet. It returns false if the server is
-// stopping.
-func (s *Server) register(c *conn) bool {
+// register adds a connection that has not read a command yet. It returns the handover that does
+// not cover the connection, or false if the server is stopping.
+func (s *Server) register(c *conn) (handover <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping.Err() != nil {
-		return false
+		return nil, false
 	}
 	s.conns[c] = struct{}{}
-	return true
+	return s.handover, true
 }
 
 func (s *Server) unregister(c *conn) {
