@@ -162,7 +162,7 @@ func (g *generator) damageOpen() {
 		}
 		if len(names) == 0 || g.oneIn(8) {
 			names = g.filesOf(pick(g.rng, filename.Manifest, filename.Manifest, filename.Current, filename.Log))
-			// A flush may be writing the next manifest. Verify skips a file that is created meanwhile.
+			// A flush may be writing the next manifest, which Verify may then skip.
 			names = slices.DeleteFunc(names, func(name string) bool {
 				kind, num, _ := filename.Parse(path.Base(name))
 				return kind == filename.Manifest && num > s.db.ManifestNum()

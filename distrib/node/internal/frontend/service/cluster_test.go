@@ -20,12 +20,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/txn"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
@@ -111,9 +113,12 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 
 // options returns the options for a service on the node id.
 func (c *cluster) options(id uint64) Options {
+	node := &fixedNode{Namespaces: testNamespaces(), Secret: []byte("secret")}
 	return Options{
 		Self: c.name(id), Quorum: c.nodes[id].quorum, Linear: c.nodes[id].linear, Now: c.now,
-		Node:    &fixedNode{Namespaces: testNamespaces(), Secret: []byte("secret")},
+		Node: node,
+		// The topology's version has no transactions, so the service only decodes and checks them.
+		Txn:     txn.New(txn.Options{Linear: c.nodes[id].linear, Time: clockoffset.Trusting(c.now), Topology: node.Topology}),
 		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate,
 	}
 }
