@@ -19,7 +19,7 @@ const (
 	chunkDir, indexDir, damagedDir = "chunks", "indexes", "damaged"
 	// chunkBytes is the size of the records at which a chunk ends.
 	chunkBytes = 4 << 20
-	// maxChunkBytes leaves room for a last record with the most siblings of the largest size.
+	// maxChunkBytes is protobuf's limit on a message. The last record may far exceed chunkBytes.
 	maxChunkBytes = math.MaxInt32
 )
 

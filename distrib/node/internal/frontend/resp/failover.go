@@ -10,7 +10,8 @@ import (
 //
 // A client in Sentinel mode asks any server for the address of the master, and asks again when
 // that connection ends. See https://redis.io/docs/latest/develop/reference/sentinel-clients/. Every
-// node can serve every key, so each names itself for as long as it can. When it stops doing so:
+// node can serve every key, so each names itself for as long as it can. It then performs a
+// handover:
 //
 //  1. It drains its connections (drain.go), except for subscribers. It cannot tell which belong
 //     to clients in Sentinel mode. A node in a minority keeps those at level one.
@@ -21,8 +22,8 @@ import (
 //
 // A node in a minority names no master, so that its clients ask another node.
 //
-// Clients may continue to arrive, so the node repeats the draining for a few seconds. It does not
-// stop while it is in a minority, or while a load balancer gives it the address of the master.
+// Clients may continue to arrive, so the node repeats the draining for a few seconds. It keeps
+// repeating it while it is in a minority, or shares a load balancer's address with the master.
 //
 // A failed node cannot publish +switch-master, so the other nodes do.
 
@@ -101,7 +102,7 @@ func (s *Server) SetEndpoints(d Endpoints) {
 	}
 	earlier := s.endpoints
 	// If this node named itself again, go-redis would close its busy connections to the current
-	// master. It subscribes for as long as it uses this node as its Sentinel.
+	// master. go-redis subscribes for as long as it uses this node as its Sentinel.
 	if master, ok := earlier.master(); ok && len(s.subscribers) > 0 {
 		d.preferred = master.Name
 	}
