@@ -17,11 +17,20 @@ const (
 	backupDir         = "backups" // within the directory of the run
 	fullBackup        = "full backup"
 	incrementalBackup = "incremental backup"
+	backupKey         = "AGE-SECRET-KEY-PQ-13M4FSKXH7SAD22WCJNSCUMA5WF4TX7MKSRDQ2093XJRZ4ZZY9H2QYQNP4T"
 )
+
+func (e *endurance) backupKeyFile() string { return filepath.Join(e.Dir, "backup.key") }
+
+// backup runs a subcommand of kvctl backup on the run's encrypted location.
+func (e *endurance) backup(ctx context.Context, subcommand string, flags ...string) ([]byte, error) {
+	args := []string{"backup", subcommand, filepath.Join(e.Dir, backupDir), "--encryption-key", e.backupKeyFile()}
+	return e.kvctlOutput(ctx, append(args, flags...)...)
+}
 
 // backUp adds a backup to those of the earlier rounds.
 func (e *endurance) backUp(ctx context.Context) error {
-	out, err := e.kvctlOutput(ctx, "backup", "create", filepath.Join(e.Dir, backupDir), "-o", "json")
+	out, err := e.backup(ctx, "create", "-o", "json")
 	if err != nil {
 		return err
 	}
@@ -43,11 +52,13 @@ func (e *endurance) backUp(ctx context.Context) error {
 
 // pruneBackups keeps only the newest backup, which kvctl verifies first.
 func (e *endurance) pruneBackups(ctx context.Context) error {
-	return e.kvctl(ctx, "backup", "prune", filepath.Join(e.Dir, backupDir), "--keep", "1")
+	_, err := e.backup(ctx, "prune", "--keep", "1")
+	return err
 }
 
 // verifyBackup backs up the idle cluster, and restores that backup into a new namespace. Most of
-// its objects date from earlier rounds. The restored ledger and collections must be current.
+// its objects date from earlier rounds. The restored ledger, collections and accounts must be
+// current.
 func (e *endurance) verifyBackup(ctx context.Context, l ledger) error {
 	if err := e.backUp(ctx); err != nil {
 		return err
@@ -55,7 +66,10 @@ func (e *endurance) verifyBackup(ctx context.Context, l ledger) error {
 	if e.events[incrementalBackup] < e.events[fullBackup] {
 		return errors.New("most backups were not incremental")
 	}
-	if err := e.kvctl(ctx, "backup", "restore", filepath.Join(e.Dir, backupDir), "--into", "restored"); err != nil {
+	if err := e.kvctl(ctx, "backup", "verify", filepath.Join(e.Dir, backupDir)); err == nil {
+		return errors.New("the backup is readable without its key")
+	}
+	if _, err := e.backup(ctx, "restore", "--into", "restored"); err != nil {
 		return err
 	}
 	e.events["restore"]++
@@ -70,8 +84,12 @@ func (e *endurance) verifyBackup(ctx context.Context, l ledger) error {
 	if err != nil {
 		return fmt.Errorf("in the restored backup: %w", err)
 	}
-	return e.forEach(ctx, len(collectionTypes), func(ctx context.Context, i int) error {
-		return compareValues(ctx, []byte(collectionTypes[i].name), e.kv, restored)
+	keys := slices.Clone(tellerAccounts)
+	for _, t := range collectionTypes {
+		keys = append(keys, t.name)
+	}
+	return e.forEach(ctx, len(keys), func(ctx context.Context, i int) error {
+		return compareValues(ctx, []byte(keys[i]), e.kv, restored)
 	})
 }
 

@@ -22,7 +22,8 @@ This file is generated. Do not edit it by hand.
 
 Five nodes with TLS share one machine. They have the default settings, except that each has a memory
 budget of %s, reaps dead keys after a minute and allows injected faults. The values are
-incompressible. Node n1 is paused and partitioned like the others, but never restarted.
+incompressible, and the backups are encrypted. Node n1 is paused and partitioned like the others, but
+never restarted.
 
 A resource levels off if its median in the last third of the run is at most %.0f %% above that in the
 middle third. Latencies and errors include the HTTP and Redis requests to the node that has a fault.

@@ -55,6 +55,7 @@ func runEndurance(t *testing.T, o Options) {
 	require.NoError(t, err)
 	o.tls, o.flags = true, []string{"--reap-after", "1m"}
 	o.Clients, o.Linear, o.ThinkTime = 2, 3, 30*time.Millisecond
+	o.Transfers = true
 	o.MaxDuration, o.WaitTimeout = soakDuration(t, 2*time.Hour), 15*time.Minute
 	o.setDefaults()
 	how := origin(t, "endurance", o.Dir)
@@ -78,6 +79,7 @@ func runEndurance(t *testing.T, o Options) {
 		https: &http.Client{Transport: &http.Transport{TLSClientConfig: c.admin.ClientTLS()}, Timeout: 5 * time.Second},
 	}
 	defer e.https.CloseIdleConnections()
+	require.NoError(t, os.WriteFile(e.backupKeyFile(), []byte(backupKey), 0o600))
 	require.NoError(t, e.waitFor(ctx, c.canLoseDisk))
 	require.NoError(t, e.kvctl(ctx, "namespace", "create", "ordered", "--ordered"))
 	e.kv = e.open("")
@@ -217,10 +219,17 @@ func (e *endurance) verifyRound(ctx context.Context, prefix string) error {
 	if err := r.checkHistory(e.load, e.Dir); err != nil {
 		return err
 	}
-	if len(r.Violations) > 0 || r.Overwrites == 0 || r.Locks == 0 {
-		return fmt.Errorf("the history is wrong, or lacks writes or locks:\n%s", r)
+	if err := e.verifyTransfers(); err != nil {
+		return err
 	}
-	e.checked += r.Gets + r.Writes + r.Steps
+	if len(r.Violations) > 0 || r.Overwrites == 0 || r.Locks == 0 || r.Transfers == 0 {
+		return fmt.Errorf("the history is wrong, or lacks writes, locks or transfers:\n%s", r)
+	}
+	e.checked += r.Gets + r.Writes + r.Steps + r.Transfers
+	keys = append(keys, e.load.bank.accounts()...)
+	for n := range e.load.bank.issued.Load() {
+		keys = append(keys, e.load.bank.receipt(n+1))
+	}
 	return errors.Join(os.WriteFile(filepath.Join(e.Dir, prefix+"txt"), []byte(r.String()), 0o600),
 		e.forEach(ctx, len(keys), func(ctx context.Context, i int) error {
 			_, err := e.kv.Delete(ctx, []byte(keys[i]), client.DeleteOptions{})

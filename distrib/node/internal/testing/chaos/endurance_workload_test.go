@@ -110,6 +110,14 @@ func (e *endurance) startWorkloads(ctx context.Context, data ledger) {
 			return model.step(ctx, redisClients[random.IntN(len(redisClients))], t, random)
 		})
 	}
+	grpcTeller, grpcTxns := &teller{counter: "gRPC transfers"}, &grpcStore{client: e.kv}
+	e.repeat(ctx, "gRPC transactions", 1, 200*time.Millisecond, func(_ int, random *rand.Rand) error {
+		return grpcTeller.step(grpcTxns, random)
+	})
+	redisTeller := &teller{counter: "Redis transfers"}
+	e.repeat(ctx, "Redis transactions", 1, 200*time.Millisecond, func(_ int, random *rand.Rand) error {
+		return redisTeller.step(redisStore{redisClients[random.IntN(len(redisClients))]}, random)
+	})
 	// Disk use grows unless the nodes reclaim these values.
 	e.repeat(ctx, "TTL churn", 2, 50*time.Millisecond, func(_ int, random *rand.Rand) error {
 		id := random.Uint64()

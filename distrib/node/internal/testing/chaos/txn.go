@@ -113,10 +113,10 @@ func (s *grpcStore) transfer(from, to, receipt string, amount int) check.Outcome
 	return transferByUpdate(s, from, to, receipt, amount)
 }
 
-// transferByUpdate moves an amount between two accounts, and creates the key receipt.
+// transferByUpdate moves an amount between two accounts, and increments the key receipt.
 func transferByUpdate(s txnStore, from, to, receipt string, amount int) check.Outcome {
 	return s.update([]string{from, to, receipt}, func(values []string) []string {
-		return []string{strconv.Itoa(numberOf(values[0]) - amount), strconv.Itoa(numberOf(values[1]) + amount), "1"}
+		return []string{strconv.Itoa(numberOf(values[0]) - amount), strconv.Itoa(numberOf(values[1]) + amount), strconv.Itoa(numberOf(values[2]) + 1)}
 	})
 }
 
@@ -127,6 +127,13 @@ func numberOf(value string) int {
 		return 1 << 30
 	}
 	return n
+}
+
+func sumOf(values []string) (sum int) {
+	for _, value := range values {
+		sum += numberOf(value)
+	}
+	return sum
 }
 
 // txnLog holds the results that all workloads of transactions have.
@@ -196,6 +203,8 @@ func (t transfer) applyTo(balances *[numAccounts]int) {
 
 func (b *bank) accounts() []string { return b.keys("0", "1", "2", "3", "4") }
 
+func (b *bank) receipt(n int64) string { return fmt.Sprint(b.name, "-receipt", n) }
+
 // step takes a snapshot, and then makes a transfer.
 func (b *bank) step(s txnStore, random *rand.Rand) {
 	accounts := b.accounts()
@@ -204,17 +213,13 @@ func (b *bank) step(s txnStore, random *rand.Rand) {
 		return
 	}
 	b.snapshots.Add(1)
-	sum := 0
-	for _, value := range values {
-		sum += numberOf(value)
-	}
 	pair := random.Perm(numAccounts)
-	t := transfer{pair[0], pair[1], 1 + random.IntN(1000), fmt.Sprint(b.name, "-receipt", b.issued.Add(1))}
+	t := transfer{pair[0], pair[1], 1 + random.IntN(1000), b.receipt(b.issued.Add(1))}
 	outcome := s.transfer(accounts[t.from], accounts[t.to], t.receipt, t.amount)
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if sum != 0 {
+	if sum := sumOf(values); sum != 0 {
 		b.violate("the balances %q add up to %d", values, sum)
 	}
 	switch outcome {
