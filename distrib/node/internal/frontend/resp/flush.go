@@ -109,7 +109,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	c.server.opts.Logger.Info("a Redis client is deleting all keys", "namespaces", namespaces, "caller", c.caller.String(), "from", c.net.RemoteAddr().String())
 	f := &flush{conn: c, announcer: Announcer{c.server.opts.Cluster, c.server.store.flushes}, id: rand.Uint64(), prefix: prefix, namespaces: namespaces}
 	latest, firstWrong, err := f.surveyTimestamps()
-	if err != nil || len(f.namespaces) == 0 {
+	if err != nil {
 		return err
 	}
 	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
@@ -150,13 +150,13 @@ func (f *flush) now() time.Time {
 	return now
 }
 
-// surveyTimestamps performs step 1, and removes the empty namespaces from f. A flush cannot wait
-// for timestamps from a wrong clock, so latest ignores them. firstWrong is the earliest of those.
+// surveyTimestamps performs step 1. A flush cannot wait for timestamps from a wrong clock, so
+// latest ignores them. firstWrong is the earliest of those.
+//
+// The scan cannot show that a namespace is empty, because it may miss a value that RENAME moves.
 func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err error) {
 	firstWrong = math.MaxUint64
-	var used []string
-	err = f.scanCovered(math.MaxUint64, func(at location, e *api.ScanEntry) error {
-		used = slices.Compact(append(used, at.namespace))
+	err = f.scanCovered(math.MaxUint64, func(_ location, e *api.ScanEntry) error {
 		for _, v := range e.Siblings {
 			if t := distrib.Timestamp(v.Time); service.IsFromWrongClock(t, f.now().UnixMilli()) {
 				firstWrong = min(firstWrong, t)
@@ -166,7 +166,6 @@ func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err er
 		}
 		return nil
 	})
-	f.namespaces = used
 	return latest, firstWrong, err
 }
 

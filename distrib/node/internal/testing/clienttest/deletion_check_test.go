@@ -21,6 +21,7 @@ const (
 	opIncr      opKind = "INCRBY"
 	opExpire    opKind = "EXPIRE"    // with a TTL that outlasts the history
 	opKeepAlive opKind = "KeepAlive" // a put with a short TTL, which valkeyriestore renews
+	opMove      opKind = "RENAME"    // between a key and its twin, which the checker treats as one key
 
 	opFlush        opKind = "FLUSHDB"
 	opDeletePrefix opKind = "del --prefix"
@@ -68,7 +69,9 @@ func (o *operation) mayWriteDuring(start, end time.Duration) bool {
 	return o.kind != opGet && o.outcome != failed && o.start <= end && o.lastEffect() >= start
 }
 
-func (o *operation) isUpdate() bool { return o.kind == opIncr || o.kind == opExpire }
+func (o *operation) isUpdate() bool {
+	return o.kind == opIncr || o.kind == opExpire || o.kind == opMove
+}
 
 func (o *operation) hasValue() bool {
 	return o.outcome == succeeded && (o.kind == opGet || o.kind == opIncr)

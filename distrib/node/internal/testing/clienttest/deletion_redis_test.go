@@ -84,8 +84,9 @@ func (s *simulatedCluster) startRedis() map[uint64]*redisNode {
 func (n *redisNode) start() {
 	p := &redisProcess{listener: bufconn.Listen(4 << 10), flushEnds: map[uint64]time.Time{}}
 	p.server = resp.New(resp.Options{
-		Service: n.service, Cluster: n, Flushes: &p.flushes, AllowFlush: true, Memory: admission.NewBudget(service.DefaultMemory),
-		Now: func() (time.Time, error) { return n.time.Wall(), nil }, Namespaces: func() core.Namespaces { return simulatedNamespaces },
+		Service: n.service, Transactor: n.service, Cluster: n, Flushes: &p.flushes, AllowFlush: true,
+		Memory: admission.NewBudget(service.DefaultMemory),
+		Now:    func() (time.Time, error) { return n.time.Wall(), nil }, Namespaces: func() core.Namespaces { return simulatedNamespaces },
 	})
 	p.flushes.RecordStart()
 	go p.server.Serve(p.listener)
@@ -150,6 +151,7 @@ type redisClient struct {
 	level, namespace string
 	conn             net.Conn // nil until the next command
 	replies          *bufio.Reader
+	moves            int // the number of opMove operations so far
 }
 
 // do returns a reply as text, and "" for a null.

@@ -125,6 +125,9 @@ func newDeletionRun(seed uint64) *deletionRun {
 		}
 	}
 	s.wasAhead = rng.IntN(3) == 0
+	if s.deleter == opFlush && rng.IntN(4) == 0 { // a scan can miss every value only if there are few
+		s.operations, s.keys = []opKind{opMove}, oneOf(rng, 1, 2)
+	}
 	return &deletionRun{deletionScenario: s, bits: map[string]int{}}
 }
 
@@ -138,6 +141,9 @@ func (s *deletionScenario) random(stream uint64) *rand.Rand {
 }
 
 func keyName(i int) string { return fmt.Sprint("dir/k", i) }
+
+// twinOf returns the key to and from which opMove moves the value of key.
+func twinOf(key string) string { return key + "-twin" }
 
 func (r *deletionRun) run(t *testing.T, s *simulatedCluster) {
 	r.start(t, s)
@@ -227,15 +233,15 @@ func (r *deletionRun) connect(node uint64, level string) *redisClient {
 	return c
 }
 
-// runWriter runs random operations until the deletions have ended. It never writes to a quarter of
-// the keys, so their absence shows when a deletion has taken effect.
+// runWriter runs random operations until the deletions have ended. It only reads or moves a quarter
+// of the keys, so their absence shows when a deletion has taken effect.
 func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
 	c := r.connect(node, r.level)
 	defer c.close()
 	for thinkTime := r.thinkTime; !r.ended.Load(); thinkTime += time.Millisecond { // bounds the cost of a slow deletion
 		time.Sleep(upTo(rng, thinkTime))
 		kind, key := oneOf(rng, r.operations...), rng.IntN(r.keys)
-		if key%4 == 0 {
+		if key%4 == 0 && kind != opMove {
 			kind = opGet
 		}
 		r.execute(c, kind, keyName(key))
@@ -256,6 +262,11 @@ func (r *deletionRun) execute(c *redisClient, kind opKind, key string) {
 		command = fmt.Sprint(command, " ", o.bit)
 	case opExpire:
 		command += " 3600"
+	case opMove: // the direction alternates
+		keys := []string{key, twinOf(key)}
+		from := c.moves % 2
+		c.moves++
+		command = fmt.Sprint(o.kind, " ", keys[from], " ", keys[1-from])
 	}
 	process := c.node.process.Load()
 	reply, result, err := c.do(command)
@@ -343,20 +354,32 @@ func (r *deletionRun) readAllKeys() {
 		reading.Go(func() {
 			for _, level := range []client.Consistency{client.Linearizable, client.All} {
 				o := r.begin(opGet, keyName(i), 0)
-				item, err := r.client.Get(r.t.Context(), []byte(o.key), client.GetOptions{Level: client.Level{Consistency: level}})
+				err := r.readValue(o, o.key, level)
+				if slices.Contains(r.operations, opMove) {
+					err = errors.Join(err, r.readValue(o, twinOf(o.key), level))
+				}
 				r.finish(o, outcomeOf(err), err)
 				if err != nil {
 					r.t.Errorf("history %d: a read has failed after the faults: %v", r.seed, o)
 					return
 				}
-				for _, v := range item.Live() {
-					value, _ := strconv.ParseUint(string(v.Data), 10, 64) // every value is a number
-					o.value |= value
-				}
 			}
 		})
 	}
 	reading.Wait()
+}
+
+// readValue adds the bits in all siblings of key to the value of o.
+func (r *deletionRun) readValue(o *operation, key string, level client.Consistency) error {
+	item, err := r.client.Get(r.t.Context(), []byte(key), client.GetOptions{Level: client.Level{Consistency: level}})
+	if err != nil {
+		return err
+	}
+	for _, v := range item.Live() {
+		value, _ := strconv.ParseUint(string(v.Data), 10, 64) // every value is a number
+		o.value |= value
+	}
+	return nil
 }
 
 // injectFaults injects one fault after another until the deletions have ended.
