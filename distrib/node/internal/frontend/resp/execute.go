@@ -57,7 +57,7 @@ func (op *operation) run(ks *keyspace, reserve, reserveReply reserveFunc) (comma
 	case reply.Size() > command.MaxReplyBytes:
 		return command.Null, command.ErrReplyTooLarge
 	case ks.writtenBytes() > distrib.MaxTxnBytes:
-		return command.Null, errTooManyBytes
+		return command.Null, command.ErrTooManyBytes
 	}
 	if err := reserveReply(reply.Size()); err != nil { // for its encoding
 		return command.Null, err

@@ -34,9 +34,7 @@ type Transactor interface {
 const (
 	errUpgradeRequired command.Error = "CROSSSLOT commands, transactions and scripts on several keys need a newer cluster version; " +
 		"upgrade all nodes, and run kvctl cluster finalize-upgrade"
-	errTooManyKeys  command.Error = "CROSSSLOT a command, transaction or script can use at most 256 keys atomically; split it"
-	errTooManyBytes command.Error = "OOM a command, transaction or script on several keys can read at most 16 MiB, and write at most 16 MiB; " +
-		"nothing was written"
+	errTooManyKeys command.Error = "CROSSSLOT a command, transaction or script can use at most 256 keys atomically; split it"
 )
 
 // errNeedsTime asks for another attempt, whose deadline includes the transfer of its large writes.
@@ -69,7 +67,7 @@ func (c *conn) executeOnKeys(r *request, keys keyList) (command.Reply, error) {
 		reply, err = c.executeAtomically(r, keys)
 	}
 	isRefusedDelete := r.op.access == command.Delete && errors.Is(err, core.ErrDiskFull)
-	if !separable || (err != errTooManyKeys && err != errTooManyBytes && !isRefusedDelete) {
+	if !separable || (err != errTooManyKeys && err != command.ErrTooManyBytes && !isRefusedDelete) {
 		return reply, err
 	}
 	if isRefusedDelete {
@@ -110,7 +108,7 @@ func (c *conn) executeAtomically(r *request, keys keyList) (command.Reply, error
 	if err != nil {
 		t.reply = command.Null // from an attempt that has failed
 	}
-	if err == errTooManyBytes { // the fallback has no extension, so it must not pay for the transfer
+	if err == command.ErrTooManyBytes { // the fallback has no extension, so it must not pay for the transfer
 		r.op.spent = max(r.op.spent-t.extension, 0)
 	}
 	t.memory.shrink(t.reply.Size())
@@ -196,7 +194,7 @@ func (t *atomicOp) transact() (distrib.Timestamp, error) {
 		case f.Outcome == api.Failure_UNKNOWN:
 			return 0, errorOf(f, true)
 		case f.Reason == api.ReasonTooLarge:
-			return 0, errTooManyBytes
+			return 0, command.ErrTooManyBytes
 		case errors.Is(err, core.ErrDiskFull):
 			return 0, errors.Join(errorOf(f, false), core.ErrDiskFull)
 		case !pauseForRetry(c.ctx, c.server.store.retries, f, n, t.deadline):

@@ -72,7 +72,7 @@ func (t *transaction) checkWrites(op operation) error {
 		}
 	}
 	if ks.writtenBytes() > distrib.MaxTxnBytes {
-		return errTooManyBytes
+		return command.ErrTooManyBytes
 	}
 	return nil
 }

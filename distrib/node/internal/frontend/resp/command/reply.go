@@ -180,6 +180,8 @@ const (
 	ErrSyntax        Error = "ERR syntax error"
 	ErrNotInteger    Error = "ERR value is not an integer or out of range"
 	ErrReplyTooLarge Error = "ERR the reply would exceed the limit of 32 MiB; request fewer keys at once"
+	ErrTooManyBytes  Error = "OOM a command, transaction or script on several keys can read at most 16 MiB, and write at most 16 MiB; " +
+		"nothing was written"
 
 	errWrongType Error = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errNoKey     Error = "ERR no such key"

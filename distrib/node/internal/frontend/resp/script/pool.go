@@ -177,6 +177,10 @@ func (w *worker) run(p *Pool, r *Request, sliced bool, reserve func(int) error) 
 	if size == sliceExceeded {
 		return nil, errSlice
 	}
+	if size > maxResultBytes { // the copies of a value share their bytes only in the worker
+		_, _ = w.stop() // the worker is still writing, so it has no reason of its own
+		return nil, command.ErrTooManyBytes
+	}
 	err = reserve(int(size))
 	if err == nil {
 		result = w.receiveResult()

@@ -59,6 +59,16 @@ func TestRefusalsCannotBeCaught(t *testing.T) {
 	}
 }
 
+func TestCopiesAreNotAllocated(t *testing.T) {
+	r := request("redis.call('setrange', KEYS[1], 10485759, 'x') for i = 2, #KEYS do redis.call('copy', KEYS[1], KEYS[i]) end")
+	for i := range byte(255) {
+		r.Keys = append(r.Keys, []byte{0, i})
+		r.Entries[string([]byte{0, i})] = &command.Entry{}
+	}
+	_, err := newTestPool(t).Run(t.Context(), r, func(bytes int) error { return fmt.Errorf("reserved %d bytes", bytes) })
+	require.Equal(t, command.ErrTooManyBytes, err)
+}
+
 func TestReserveComesBeforeAllocation(t *testing.T) {
 	const size = 4 << 20
 	p, errFull := newTestPool(t), errors.New("full")

@@ -17,6 +17,9 @@ import (
 // sliceExceeded takes the place of the size if a script needs more time. No result follows it.
 const sliceExceeded = -1
 
+// maxResultBytes exceeds the size of every valid result, with its reply, values and keys.
+const maxResultBytes = command.MaxReplyBytes + 2*distrib.MaxTxnBytes
+
 // header precedes the bytes and the items of a message.
 type header struct {
 	Kind         command.Kind
