@@ -56,7 +56,7 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	if err := intendError(replies); err != nil {
 		r(releases...)
 		if errors.Is(err, errSeenBefore) {
-			return Status(r, q)
+			return q.earlierOutcome(r)
 		}
 		return Result{}, err
 	}
@@ -105,6 +105,16 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 		result.Versions[w.Key] = replies[w.Key].Version
 	}
 	return result, nil
+}
+
+// earlierOutcome is like Status, but succeeds only if a key's history still has the write. The
+// write's checksum is otherwise unknown, so it may belong to a different request.
+func (q *Request) earlierOutcome(r Registers) (Result, error) {
+	result, err := Status(r, q)
+	if err == nil && slices.Max(result.Versions) == 0 {
+		return Result{}, &UnknownError{ErrHistoryExpired}
+	}
+	return result, err
 }
 
 // learnVersion reads the slot of an attempt, unless its version is known.
@@ -212,7 +222,7 @@ func (q *Request) endWithoutWrites(r Registers, releases []Step, result Result, 
 	}
 	if q.Retried && !errors.Is(refusal, ErrConflict) && !mutants.Enabled(mutants.RejectWithoutCancel) {
 		// An earlier request may still arrive, and find that its conditions hold again.
-		if other, err := Status(r, q); !errors.Is(err, ErrCancelled) {
+		if other, err := q.earlierOutcome(r); !errors.Is(err, ErrCancelled) {
 			return other, err
 		}
 	}

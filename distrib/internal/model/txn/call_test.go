@@ -65,6 +65,7 @@ type call struct {
 	keys, writes, mayWrite string
 	deletes                bool // the writes are tombstones
 	id                     byte // the operation ID, from 1 to 7, or 0 for none
+	checksum               uint32
 	retried, keepKeys      bool
 	ifWritten              string // the call refuses unless another call has written these keys
 	slotOf                 int    // the client whose slot a retire call retires
@@ -104,7 +105,7 @@ func (c *call) run(r Registers, slot *Slot, d *decision) (Result, error) {
 	if c.deletes {
 		value = distrib.Value{Deleted: true}
 	}
-	q := &Request{ID: distrib.OpID{c.id}, Since: now, Retried: c.retried}
+	q := &Request{ID: distrib.OpID{c.id}, Since: now, Checksum: c.checksum, Retried: c.retried}
 	if c.keepKeys {
 		q.Keeps = func(int) bool { return true }
 	}

@@ -21,7 +21,8 @@ import (
 //   - Any reply may be an error. A Put may be repeated with Retried, as coord/txn does.
 //   - A client may stop at any point. A step with the verdict Held has not been answered yet.
 //   - Any intent may be pushed, even after it has ended, and its End is a step like any other.
-//   - If the scenario allows it, values expire, floors raise versions, and registers are reaped.
+//   - If the scenario allows it, values expire, floors raise versions, histories are evicted, and
+//     registers are reaped.
 type scenario struct {
 	name string
 	// clients lists the calls of each client. They run in order, and share the client's slot. The
@@ -30,6 +31,7 @@ type scenario struct {
 	// present lists the keys with an initial value, and expiring those whose value has a TTL.
 	present, expiring string
 	raises, reaps     uint8
+	evictions         uint8
 	// reaches lists answers that some execution must give, as "call:answer". A snapshot answers
 	// with the values of x, y and z.
 	reaches string
@@ -124,6 +126,12 @@ var scenarios = []scenario{
 		clients: [][]call{{{keys: "xy", writes: "xy", id: 1, deletes: true}}, {{keys: "xy", writes: "xy", id: 1, deletes: true, retried: true}}},
 		present: "xy", reaps: 2,
 		reaches: "A:ok B:ok B:already B:expired",
+	},
+	{
+		name:      "a different request with the same ID",
+		clients:   [][]call{{{keys: "x", writes: "x", id: 1}, {keys: "xy", writes: "xy", id: 1, retried: true, checksum: 1}}},
+		evictions: 1,
+		reaches:   "A:ok B:ok B:failed B:expired",
 	},
 	{
 		name: "retries that write different keys",
@@ -228,7 +236,7 @@ func newExplorer(sc scenario) (*explorer, state) {
 	}
 	e.sets.ids["[]"] = 0
 	e.lost, e.failed = e.reply(register.Result{Outcome: register.Unknown}), e.reply(register.Result{Outcome: register.Failed})
-	s := state{raises: sc.raises, reaps: sc.reaps}
+	s := state{raises: sc.raises, reaps: sc.reaps, evictions: sc.evictions}
 	for i := range s.registers {
 		s.registers[i] = e.value(register.Value{ActorEpoch: 1})
 	}

@@ -20,6 +20,7 @@ type state struct {
 	intents   id             // the set of intents that have ever been stored, and so can be pushed
 	raises    uint8          // how often a floor may still raise a version
 	reaps     uint8          // how many registers may still be reaped
+	evictions uint8          // how many registers may still forget their histories
 
 	// The specification executes each call at the moment when its Put is applied.
 	serial   values
@@ -232,10 +233,10 @@ func (e *explorer) serialize(s *state, d decision) {
 	e.noteSerial(s)
 }
 
-// sameRequest returns the bits of c and of the other calls with its ID.
+// sameRequest returns the bits of c and of the other calls with its ID and checksum.
 func (e *explorer) sameRequest(c *call) (bits uint8) {
 	for _, other := range e.calls {
-		if other == c || (c.id != 0 && other.id == c.id) {
+		if other == c || (c.id != 0 && other.id == c.id && other.checksum == c.checksum) {
 			bits |= other.bit()
 		}
 	}
@@ -397,6 +398,13 @@ func (e *explorer) successors(s *state, visit func(*state, step)) {
 			next.registers[i] = e.value(register.Value{Version: v.Version, ActorEpoch: 1, ReapedCounter: v.Version, LastCounter: v.Version, EvictedUpTo: since})
 			next.reaps--
 			emit(step{what: "reap", subject: i})
+		}
+		if s.evictions > 0 && i < numKeys && len(v.History) > 0 {
+			evicted := v
+			evicted.History, evicted.EvictedUpTo = nil, now
+			next.registers[i] = e.value(evicted)
+			next.evictions--
+			emit(step{what: "evict the history of", subject: i})
 		}
 		if s.raises > 0 {
 			v.Version++
