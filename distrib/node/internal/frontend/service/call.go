@@ -24,8 +24,8 @@ type call struct {
 	opInfo
 	causalContext vclock.Clock // the context that the client sent with a write
 
-	// requestMemory covers the request of a call in a session. A transaction grows it.
-	requestMemory *admission.Reservation
+	// txnMemory covers the request of a transaction in a session, and grows to cover its response.
+	txnMemory *admission.Reservation
 
 	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
 	reserved bool // the call has waited for the memory of its response

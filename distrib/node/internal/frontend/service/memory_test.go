@@ -2,10 +2,12 @@ package service
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 )
 
@@ -40,4 +42,22 @@ func TestBatchMismatchesNeedMemory(t *testing.T) {
 		}
 	}
 	require.InDelta(t, admission.LargeBytes>>10, admitted, 10)
+}
+
+// A client that does not read the results of its transactions must leave memory for other clients.
+func TestTransactionsUseShareOfSession(t *testing.T) {
+	c := startCluster(t, 1, Limits{})
+	c.server.opts.Node.Topology().Version = version.Transactions
+	key := []byte("k")
+	_, err := c.client.Put(t.Context(), &api.PutRequest{Key: key, Value: make([]byte, 400<<10), Level: level(api.Consistency_LINEARIZABLE)})
+	require.NoError(t, err)
+	s, err := c.client.Session(t.Context())
+	require.NoError(t, err)
+	for id := range uint64(200) {
+		read := &api.TxnRequest{Items: []*api.TxnItem{{Key: key}}}
+		require.NoError(t, s.Send(&api.SessionRequest{Id: 1 + id, Op: &api.SessionRequest_Txn{Txn: read}}))
+		time.Sleep(time.Millisecond)
+		bytes, _ := c.server.opts.Memory.Usage()
+		require.Less(t, bytes, DefaultMemory/4*3)
+	}
 }

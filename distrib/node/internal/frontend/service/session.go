@@ -257,6 +257,10 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 	t.deadline = ss.deadline
 	t.receivedAt = now
 	t.held = held{permit: p, request: ss.message.Split(t.encodedBytes), response: ss.responses.Reservation()}
+	if items > 0 { // with two reservations, transactions could wait for each other's memory
+		t.held.response.Force(t.held.request.Bytes())
+		t.held.request.Release()
+	}
 	return true
 }
 
@@ -264,7 +268,7 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 func (s *Server) startTask(t *task) {
 	t.server, t.ctx, t.response.Id = s, t.deadline.ctx, t.request.GetId()
 	t.done = func() { s.finishTask(t) }
-	t.requestMemory = &t.held.request
+	t.txnMemory = &t.held.response
 	t.allow(t.reservedBytes)
 	if t.ctx.Err() != nil {
 		t.op = "session"

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -34,7 +35,7 @@ type txnStatusRequest struct{ *api.TxnRequest }
 // goroutine watches c.ctx itself.
 func (c *call) startTxn(q *api.SessionRequest) (cancel func(cause error)) {
 	s := c.server
-	memory := cmp.Or(c.requestMemory, new(s.opts.Memory.Reservation()))
+	memory := cmp.Or(c.txnMemory, new(s.opts.Memory.Reservation()))
 	s.opts.Linear.Work.Go(s.opts.Scheduler, func() {
 		var f *api.Failure
 		if q.GetTxn() != nil {
@@ -49,7 +50,7 @@ func (c *call) startTxn(q *api.SessionRequest) (cancel func(cause error)) {
 		if f != nil {
 			c.response.Result = &api.SessionResponse_Failure{Failure: f}
 		}
-		if c.requestMemory == nil {
+		if c.txnMemory == nil {
 			memory.Release()
 		}
 		c.done()
@@ -131,7 +132,7 @@ func (t *transaction) parseItems(items []*api.TxnItem) ([]register.Operation, er
 		return nil, err
 	}
 	ops := make([]register.Operation, len(items))
-	var digest []byte
+	digests := make([][]byte, len(items))
 	written := 0
 	for i, item := range items {
 		if ops[i], err = t.server.itemOperation(item, t.Keys[i].Stored, now.Latest); err != nil {
@@ -142,13 +143,14 @@ func (t *transaction) parseItems(items []*api.TxnItem) ([]register.Operation, er
 		}
 		ops[i].LastWriteWins = t.namespace.LastWriteWins()
 		written += len(item.GetValue())
-		digest = binary.BigEndian.AppendUint32(digest, checksumOf(item.GetKey(), []byte{byte(ops[i].Kind)}))
-		digest = binary.BigEndian.AppendUint32(digest, requestChecksum(ops[i], item.GetTtlMs(), nil))
+		digests[i] = binary.BigEndian.AppendUint32(nil, checksumOf(item.GetKey(), []byte{byte(ops[i].Kind)}))
+		digests[i] = binary.BigEndian.AppendUint32(digests[i], requestChecksum(ops[i], item.GetTtlMs(), nil))
 	}
 	if written > distrib.MaxTxnBytes {
 		return nil, invalid("the values total %d bytes, the limit is %d", written, distrib.MaxTxnBytes)
 	}
-	t.Checksum = checksumOf(digest)
+	slices.SortFunc(digests, bytes.Compare) // a retry may list the items in another order
+	t.Checksum = checksumOf(digests...)
 	return ops, nil
 }
 
