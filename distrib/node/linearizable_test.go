@@ -57,7 +57,14 @@ func TestOversizedRegister(t *testing.T) {
 	}
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
-	ctx, kv, key := t.Context(), c.client(), []byte("siblings")
+	overwriteOversized(t, c, []byte("quorum"), client.Level{})
+	overwriteOversized(t, c, []byte("linearizable"), linearizable)
+}
+
+func overwriteOversized(t *testing.T, c *testCluster, key []byte, level client.Level) {
+	ctx, kv := t.Context(), c.client()
+	_, err := kv.Put(ctx, key, []byte("first"), client.PutOptions{Level: linearizable})
+	require.NoError(t, err)
 	var record core.Record
 	for i := range uint64(7) {
 		dot := vclock.Dot{Node: 9 + i, Counter: 1}
@@ -67,7 +74,7 @@ func TestOversizedRegister(t *testing.T) {
 		_, err := n.server.Data.Merge(key, record, core.SyncNow)
 		require.NoError(t, err)
 	}
-	_, err := kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{})
+	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{})
 	require.ErrorIs(t, err, client.ErrTooLarge)
 	for name := range c.nodes {
 		_, err := c.kv(name).Get(ctx, &api.GetRequest{Key: key, Level: linearizableProto})
@@ -75,10 +82,12 @@ func TestOversizedRegister(t *testing.T) {
 	}
 	// The proposer reads all siblings, which can exceed the replica timeout on a busy machine.
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		_, err := kv.Put(ctx, key, []byte("small"), client.PutOptions{Level: linearizable})
+		_, err := kv.Put(ctx, key, []byte("small"), client.PutOptions{Level: level})
 		assert.NoError(t, err)
 	}, 2*time.Minute, time.Second)
 	require.Equal(t, []string{"small"}, c.values("n2", string(key)))
+	_, err = kv.Get(ctx, key, client.GetOptions{Level: linearizable})
+	require.NoError(t, err)
 }
 
 // TestPutsRaceWithSwap has plain puts race with the first compare-and-swap of each key. All of

@@ -83,9 +83,13 @@ type Request struct {
 	// Replaces means that the round of a Prepare or Query has a write that may replace all
 	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
-	// Intends and Resolves mean that the round of an Accept stores a new intent, and that it ends
-	// one. An acceptor with a full disk refuses the former, and must allow the latter.
-	Intends, Resolves bool
+	// Intends means that the round of an Accept stores an intent, which a full disk refuses.
+	Intends bool
+	// Resolves means that the round of an Accept ends an intent. It is not encoded.
+	Resolves bool
+	// UseReserve asks an acceptor with a full disk to store the new values of an Accept. The
+	// proposer's caller sets it if a transaction cannot end without that acceptor.
+	UseReserve bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
 	// Attempt, if not zero, makes a Ping ask which attempt of a transaction the node is running in

@@ -55,7 +55,7 @@ const (
 	flagOmitData      = flagRetried // request and reply
 	flagIgnoreIntent  = flagRetried // Get, in which release 0.3.0 ignores it
 	flagIntends       = flagOmitted // request
-	flagResolves      = flagValue   // request
+	flagUseReserve    = flagValue   // request
 
 	kindOmitValues = 0x80
 )
@@ -80,7 +80,7 @@ func AppendRequest(dst []byte, r *Request) []byte {
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData)|
-			flagIf(r.Intends, flagIntends)|flagIf(r.Resolves, flagResolves))
+			flagIf(r.Intends, flagIntends)|flagIf(r.UseReserve, flagUseReserve))
 	for _, b := range [...]Ballot{r.Ballot, r.Next, r.Have, r.Decided} {
 		dst = appendBallot(dst, b)
 	}
@@ -101,9 +101,9 @@ func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Kind = RequestKind(d.upTo(byte(Ping), "kind"))
-	flags := d.flags(flagDigest | flagReplaces | flagOmitData | flagIntends | flagResolves)
+	flags := d.flags(flagDigest | flagReplaces | flagOmitData | flagIntends | flagUseReserve)
 	r.Intends = flags&flagIntends != 0
-	r.Resolves = flags&flagResolves != 0
+	r.UseReserve = flags&flagUseReserve != 0
 	r.OmitData = flags&flagOmitData != 0
 	r.Digest = flags&flagDigest != 0
 	r.Replaces = flags&flagReplaces != 0

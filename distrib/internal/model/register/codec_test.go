@@ -46,14 +46,14 @@ func TestCodecRoundTrip(t *testing.T) {
 		s := drawState(t)
 		next, have := drawBallot(t), drawBallot(t)
 		request := Request{
-			Kind:     RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")),
-			Ballot:   s.Promised,
-			Next:     next,
-			Have:     have,
-			Decided:  have,
-			Digest:   rapid.Bool().Draw(t, "digest"),
-			Intends:  rapid.Bool().Draw(t, "intends"),
-			Resolves: rapid.Bool().Draw(t, "resolves"),
+			Kind:       RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")),
+			Ballot:     s.Promised,
+			Next:       next,
+			Have:       have,
+			Decided:    have,
+			Digest:     rapid.Bool().Draw(t, "digest"),
+			Intends:    rapid.Bool().Draw(t, "intends"),
+			UseReserve: rapid.Bool().Draw(t, "useReserve"),
 		}
 		if request.Kind == Accept {
 			request.Value = s.Value

@@ -44,14 +44,14 @@ func addAcceptorSamples(s testenv.Samples) {
 	held := value
 	held.Intent = &frozenIntent
 	for name, r := range map[string]Request{
-		"intends":  {Kind: Accept, Ballot: at(3), Next: at(4), Value: held, Intends: true},
-		"resolves": {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Resolves: true},
-		"prepare":  {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
-		"accept":   {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
-		"query":    {Kind: Query, Digest: true},
-		"no data":  {Kind: Query, OmitData: true},
-		"ping":     {Kind: Ping},
-		"attempt":  {Kind: Ping, Attempt: frozenIntent.Attempt},
+		"intends":     {Kind: Accept, Ballot: at(3), Next: at(4), Value: held, Intends: true},
+		"use reserve": {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, UseReserve: true},
+		"prepare":     {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
+		"accept":      {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
+		"query":       {Kind: Query, Digest: true},
+		"no data":     {Kind: Query, OmitData: true},
+		"ping":        {Kind: Ping},
+		"attempt":     {Kind: Ping, Attempt: frozenIntent.Attempt},
 	} {
 		testenv.AddSample(s, "request/"+name, r, AppendRequest(nil, &r), DecodeRequest)
 	}

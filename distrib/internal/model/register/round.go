@@ -203,7 +203,7 @@ func (p *Proposer) propose(at Ballot, now distrib.Timestamp, x execution, e *Eff
 	p.times = p.times.Max(BallotTimes{Last: at.Next().Time, Undecided: at.Time})
 	r := &Request{Kind: Accept, Ballot: at, Next: at.Next(), Value: x.next, Decided: p.decided}
 	for i := range p.round {
-		r.Intends = r.Intends || (p.round[i].Kind == Intend && x.results[i].changed)
+		r.Intends = r.Intends || (p.round[i].Kind == Intend && x.results[i].Verdict == Done)
 		r.Resolves = r.Resolves || p.round[i].Kind == Resolve || (p.round[i].Kind == Release && x.results[i].changed)
 	}
 	p.broadcast(accepting, e, func(int) *Request { return r })

@@ -346,6 +346,10 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 		call.state = coordinator.Refused
 		kp.abandonCall(w, call)
 		return
+	case errors.Is(err, core.ErrDiskFull) && kp.needsReserve(s.Request):
+		again := *s.Request
+		again.UseReserve = true
+		call.Request, call.state, call.refusals, call.outstanding = &again, coordinator.Refused, 0, 0
 	case errors.Is(err, core.ErrRefused):
 		call.state = coordinator.Refused
 		call.refusals++
@@ -364,6 +368,20 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	if call.outstanding == 0 { // an overloaded owner may still answer the attempt in flight
 		call.due = now.Add(retryDelay)
 	}
+}
+
+// needsReserve reports whether to repeat r with UseReserve. A transaction that has stored its
+// intents must be able to end, or its keys would stay held. The full owners keep their reserves if
+// the others can still form a quorum.
+func (kp *keyProposer) needsReserve(r *register.Request) bool {
+	if r.UseReserve || r.Intends || (!r.Resolves && !core.IsSlot(kp.key)) {
+		return false
+	}
+	answered, _ := kp.callMasks()
+	return !kp.group.Quorum(func(i int) bool {
+		c := &kp.calls[i]
+		return answered&(1<<i) != 0 || (c.open && (c.err == nil || c.Request.UseReserve))
+	})
 }
 
 // markMissed marks the key dirty if the lost request s carried a value or a decision. The owner's

@@ -45,7 +45,7 @@ var (
 	// ErrTooLarge is wrapped by the error of an operation that would leave the key with more than
 	// register.MaxBytes.
 	ErrTooLarge = fmt.Errorf("the key's siblings exceed the %d MiB that a linearizable operation can handle: "+
-		"overwrite or delete the key without a context, at level linearizable",
+		"overwrite or delete the key without a context, at level quorum",
 		core.MaxStoreValueBytes>>20)
 	// errHistoryFull is wrapped by the error of a write for which the register has no room.
 	errHistoryFull = admission.Overloaded(admission.KeyHistory, register.MaxHistory, register.HistoryWindow)

@@ -237,12 +237,11 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if !state.CanAccept() || (q.Kind != register.Accept && !state.CanVote()) {
 		return nil, false, h.explainWait(replica.ErrRegisterRebuilding)
 	}
-	if q.Kind == register.Accept && !core.IsSlot(key) {
-		// A read may have to propose the current value again. A transaction must be refused at its
-		// intents, because its keys would stay held if it were refused at its slot or later.
+	if q.Kind == register.Accept {
+		// A read may have to propose the current value again.
 		if err := h.checkSpace(func() bool {
 			stored, _ := h.Data.Read(key)
-			return q.Intends || (!q.Resolves && addsValue(q.Value.Record, stored))
+			return q.Intends || (!q.UseReserve && addsValue(q.Value.Record, stored))
 		}); err != nil {
 			return nil, false, err
 		}

@@ -454,6 +454,34 @@ func TestDisksFillDuringTransaction(t *testing.T) {
 	}
 }
 
+// Full disks store no values of new transactions, whether or not the other nodes are a majority.
+func TestTransactionsSpareReserves(t *testing.T) {
+	for _, full := range []int{1, 2} {
+		for first := range 3 {
+			s := newTxnScript(t, 2)
+			owners := s.owners(s.keys[0])
+			s.call(owners[0], txnRequest("old", s.keys...))
+			s.run(s.now + time.Second)
+			for i := range full {
+				owners[(first+i)%3].space = reserveOnly
+			}
+			for _, via := range owners {
+				var response *api.SessionResponse
+				s.start(via, txnRequest("new", s.keys...), func(r *api.SessionResponse) { response = r })
+				s.until("the transaction ends", func() bool { return response != nil })
+				require.Equal(t, full == 1, response.GetTxn().GetApplied(), "%d full: %v", full, response)
+			}
+			s.run(s.now + time.Second)
+			for _, key := range s.keys {
+				record, err := owners[first].process.Data.Read(key)
+				require.NoError(t, err)
+				require.Equal(t, "old", string(record[0].Value.Data))
+			}
+			s.killAll()
+		}
+	}
+}
+
 // Waiting transactions count the key's record, and must leave the memory to end the holder's
 // intent.
 func TestContendedLargeValue(t *testing.T) {
