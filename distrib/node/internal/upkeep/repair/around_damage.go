@@ -15,7 +15,7 @@ import (
 
 // repairAroundDamage repairs the tokens of a range that none of the nodes refuses as damaged, and
 // returns those that stay unrepaired.
-func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bounds ring.Span) (left damage.Tokens) {
+func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bounds ring.Span, limits *antientropy.Limits) (left damage.Tokens) {
 	y := s.opts.Recoverer.Survey(ctx, nodes)
 	for _, id := range nodes {
 		left = left.With(y[id].Corrupt.Within(bounds)...)
@@ -24,9 +24,9 @@ func (s *Repairer) repairAroundDamage(ctx context.Context, nodes []uint64, bound
 		return damage.Tokens{bounds}
 	}
 	for _, span := range (damage.Tokens{bounds}).Without(left) {
-		_, err := s.exchange(ctx, nodes, span.First, span.Last, recovery.RebuildNone, nil)
+		_, err := s.exchange(ctx, nodes, span.First, span.Last, recovery.RebuildNone, limits)
 		if err == nil {
-			err = s.spreadDecisions(ctx, nodes, span.First, span.Last, nil)
+			err = s.spreadDecisions(ctx, nodes, span.First, span.Last, limits)
 		}
 		if err != nil {
 			return left.With(ring.Span{First: span.First, Last: bounds.Last})

@@ -174,7 +174,7 @@ func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientro
 			err = s.spreadDecisions(ctx, segment.Nodes, first, last, nil)
 		}
 		if errors.Is(err, core.ErrDamaged) {
-			s.repairAroundDamage(ctx, segment.Nodes, ring.Span{First: first, Last: last})
+			s.repairAroundDamage(ctx, segment.Nodes, ring.Span{First: first, Last: last}, nil)
 		}
 		if err != nil {
 			s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))

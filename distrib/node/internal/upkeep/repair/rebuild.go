@@ -378,7 +378,7 @@ func (s *Repairer) repairRange(
 		if err != nil {
 			s.noteFailure(err)
 			if errors.Is(err, core.ErrDamaged) && mode == recovery.RebuildNone {
-				for _, span := range s.repairAroundDamage(ctx, nodes, ring.Span{First: first, Last: last}) {
+				for _, span := range s.repairAroundDamage(ctx, nodes, ring.Span{First: first, Last: last}, limits) {
 					left.add(span.First, span.Last)
 				}
 				continue
