@@ -88,9 +88,14 @@ func eachMessage(b []byte, number protowire.Number, visit func([]byte) error) er
 func visitShallow(request []byte, visit func([]byte) error) error {
 	var shallow []byte // replaces request[:copied]
 	offset, copied, items := 0, 0, 0
+	var op protowire.Number
+	hasSeveralOps := false
 	for f, err := range fields(request) {
 		if err != nil {
 			return err
+		}
+		if f.number != op && f.body != nil && isOp(f.number) {
+			op, hasSeveralOps = f.number, op != 0
 		}
 		kept := f.body
 		switch f.number {
@@ -107,6 +112,9 @@ func visitShallow(request []byte, visit func([]byte) error) error {
 			copied = offset + len(f.raw)
 		}
 		offset += len(f.raw)
+	}
+	if hasSeveralOps && items > maxTxnItems { // the last op may have lost items, but be within the limit
+		return errors.New("malformed request: it has several ops, and too many items")
 	}
 	if copied > 0 {
 		request = append(shallow, request[copied:]...)

@@ -117,4 +117,7 @@ func TestEachRequestLimitsItems(t *testing.T) {
 			}
 		}
 	}
+	items := slices.Repeat(field(fieldItems, nil), 200)
+	overridden := slices.Concat(field(fieldTxnStatus, items), field(fieldTxn, items))
+	require.ErrorContains(t, EachRequest(overridden, new(api.SessionRequest).UnmarshalVT), "several ops")
 }
