@@ -173,7 +173,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		attempt = newDropAttempt(plan.Inputs[0].Tables[0], j.version, &db.snaps) // before compactionEnv collects the snapshots
 	}
 	env := f.compactionEnv(j.version)
-	env.ReadDeadTables = f.isPinnedByTransaction()
+	env.ReadDeadTables = f.mayBePinnedByTransaction()
 	j.backfill.protect(env)
 	if j.install == nil {
 		env.Filter = f.compactionFilter()
@@ -480,7 +480,7 @@ func (f *Family) pickCompaction(pick *scheduler.Pick, version *manifest.Version,
 		Damage:          damage,
 		DropTried:       db.damage.triedDrops(damage, version, &db.snaps),
 		AwaitsRepair:    damage != nil && f.awaitsRepair(version),
-		KeepDeadTables:  db.backfill != nil || f.isPinnedByTransaction(),
+		KeepDeadTables:  db.backfill != nil || f.mayBePinnedByTransaction(),
 		DiskBlocked:     db.disk.CompactionBlocked.Load(),
 		LeaveToManual:   f.leaveToManual(version),
 		DelaysWrites:    f.settings.compaction.runLimits().Backlog(version, 0) > 0,

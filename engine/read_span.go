@@ -84,7 +84,7 @@ func joinRanges(spans []*readSpan) (joined []*readSpan) {
 // Compactions may otherwise drop the tombstones and sequence numbers that show a write. Despite the
 // snapshot, a delete-only compaction may drop a table that has no live entries and overlaps no
 // older table. Missing those writes is harmless, because their keys are absent both before and
-// after them. Family.isPinnedByTransaction covers the keys that only a filter has made absent.
+// after them. Family.mayBePinnedByTransaction covers the keys that only a filter has made absent.
 func (s *readSpan) writtenBetween(after, upTo uint64) ([]byte, error) {
 	if !s.point && mutants.Enabled(mutants.SkipRangeValidation) {
 		return nil, nil
