@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,6 +37,9 @@ func openS3(location, endpoint string) (backup.Store, error) {
 	bucket, prefix, _ := strings.Cut(location, "/")
 	if err := s3utils.CheckValidBucketName(bucket); err != nil {
 		return nil, fmt.Errorf("s3://%s: %w", location, err)
+	}
+	if slices.Contains(strings.Split(prefix, "/"), "..") { // S3 would take it literally, and path.Join would not
+		return nil, fmt.Errorf(`s3://%s: the path must not contain ".."`, location)
 	}
 	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
 	endpoint = cmp.Or(endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")

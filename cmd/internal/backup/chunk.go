@@ -45,7 +45,7 @@ func (c chunk) hasIndex() bool { return c.Index != object{} }
 // isValid reports whether the name and the size of c are safe to use. An unencrypted manifest may
 // be forged.
 func (c chunk) isValid() bool {
-	return !strings.ContainsAny(c.file(), `/\`) && strings.Trim(c.file(), ".") != "" && 0 <= c.Bytes && c.Bytes <= maxChunkBytes
+	return chunkFile.MatchString(c.file()) && !strings.ContainsAny(c.file(), `/\`) && 0 <= c.Bytes && c.Bytes <= maxChunkBytes
 }
 
 // index returns the chunk that has the records of c without their siblings.

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -8,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -143,6 +145,9 @@ func (b *creation) begin(ctx context.Context) error {
 	return m.save(ctx, b.store)
 }
 
+// ageHeader starts every encrypted object.
+const ageHeader = "age-encryption.org/"
+
 // checkKeys returns an error that matches ErrEncryptionKey unless the keyring has the key of the
 // newest intact manifest. The lost key of an older backup does not prevent a new one. An empty
 // keyring must match all manifests, so that a single unencrypted one cannot turn encryption off.
@@ -156,9 +161,36 @@ func (b *creation) checkKeys(ctx context.Context, refs []manifestRef) error {
 			return nil
 		case err == nil:
 			hasLoaded = true
-		case errors.Is(err, ErrDamaged), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.EIO):
+		case errors.Is(err, ErrDamaged) && len(b.opts.Keyring) == 0:
+			if err := checkUnencrypted(ctx, b.store); err != nil {
+				return err
+			}
+		case errors.Is(err, ErrDamaged), errors.Is(err, fs.ErrNotExist):
 		case errors.Is(err, ErrEncryptionKey), !hasLoaded:
 			return err
+		}
+	}
+	return nil
+}
+
+// checkUnencrypted returns an error that matches ErrEncryptionKey if the newest readable chunk is
+// encrypted. A damaged manifest may no longer show that.
+func checkUnencrypted(ctx context.Context, store Store) error {
+	files, err := store.List(ctx, chunkDir)
+	if err != nil {
+		return err
+	}
+	for _, file := range slices.Backward(slices.Sorted(maps.Keys(files))) {
+		name := chunkDir + "/" + file
+		switch stored, err := store.Get(ctx, name); {
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.EIO):
+		case err != nil:
+			return err
+		case !strings.HasSuffix(file, hashOf(stored)): // damaged
+		case bytes.HasPrefix(stored, []byte(ageHeader)):
+			return fmt.Errorf("%w: %s is encrypted, but no key was given", ErrEncryptionKey, name)
+		default:
+			return nil
 		}
 	}
 	return nil

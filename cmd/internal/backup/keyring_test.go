@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"filippo.io/age"
@@ -226,6 +227,26 @@ func TestKeyCheckSkipsUnreadableManifest(t *testing.T) {
 		}}, o)
 		require.NoError(t, err)
 	}
+}
+
+func TestBadSectorInManifest(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), newTestCluster(t, 1)
+	c.putKeys(1, "v")
+	store, o := memStore{}, withKeys(t, newSecret(t))
+	bad := manifestRef{c.backUpWith(store, o).ID, true}
+	damaged := &hookedStore{memStore: store, before: func(name string) error {
+		if name == bad.name() {
+			return syscall.EIO
+		}
+		return nil
+	}}
+	_, err := Create(ctx, c.client(""), damaged, patient)
+	require.ErrorIs(t, err, ErrEncryptionKey)
+	next, err := Create(ctx, c.client(""), damaged, o)
+	require.NoError(t, err)
+	_, err = Verify(ctx, damaged, next.ID, o)
+	require.NoError(t, err)
 }
 
 // TestKeyRotation follows the procedure in docs/operating/backup.md.

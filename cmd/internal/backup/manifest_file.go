@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 
 	"filippo.io/age"
 )
@@ -74,7 +75,9 @@ func (m *manifest) encode() ([]byte, error) {
 // if keys lacks its key.
 func (r manifestRef) load(ctx context.Context, store Store, keys Keyring) (*manifest, error) {
 	b, err := store.Get(ctx, r.name())
-	if err != nil {
+	if errors.Is(err, syscall.EIO) { // as in chunk.fetch
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+	} else if err != nil {
 		return nil, err
 	}
 	var file manifestFile
