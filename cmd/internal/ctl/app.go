@@ -238,6 +238,7 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 			if a.format, err = inspect.ParseFormat(a.output); err != nil {
 				return err
 			}
+			a.conn.isRetry = cmd.Flags().Changed("op") || cmd.Flags().Changed("ticket")
 			if cmd.Flags().Lookup("db") != nil {
 				if a.conn.namespace != "" {
 					return errors.New("--namespace applies only to clusters and cannot be used with --db")

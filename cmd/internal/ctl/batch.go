@@ -99,10 +99,10 @@ func (a *app) batchPutCommand() *cobra.Command {
 						v = putResultOf("put", writes[i].Key, r.Put)
 					}
 					if err := p.Item(v); err != nil {
-						return err
+						return afterWrite(err)
 					}
 				}
-				return errors.Join(p.Close(nil), worst.error())
+				return errors.Join(afterWrite(p.Close(nil)), worst.error())
 			})
 		})
 	a.hexFlag(cmd.Flags())

@@ -78,7 +78,7 @@ those flags. The increment then counts once, however often you repeat it.`, 2,
 			if err != nil {
 				return suggestCounterRetry(key, err)
 			}
-			return a.printer(false).Report(&writeResult{"counter add", inspect.NewKey(key), true})
+			return afterWrite(a.printer(false).Report(&writeResult{"counter add", inspect.NewKey(key), true}))
 		})
 	cmd.Flags().UintVar(&r.shard, "shard", 0, "with --op, the shard of the first attempt")
 	r.bind(cmd, retryOpUsage)
@@ -139,7 +139,7 @@ func (a *app) counterCreateCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printer(false).Report(&createResult{inspect.NewKey(key), n})
+			return afterWrite(a.printer(false).Report(&createResult{inspect.NewKey(key), n}))
 		})
 	cmd.Flags().IntVar(&shards, "shards", 0, "number of keys over which the counter is split, from 1 to 1024")
 	requireFlag(cmd, "shards")
@@ -152,6 +152,6 @@ func (a *app) counterDelCommand() *cobra.Command {
 			if err := c.SplitCounter(key).Delete(ctx); err != nil {
 				return err
 			}
-			return a.printer(false).Report(&writeResult{"counter del", inspect.NewKey(key), true})
+			return afterWrite(a.printer(false).Report(&writeResult{"counter del", inspect.NewKey(key), true}))
 		})
 }

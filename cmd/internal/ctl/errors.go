@@ -41,6 +41,15 @@ func Unavailable(err error, suggestion string) error {
 	return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 }
 
+// afterWrite wraps an error from printing the result of a write to a cluster. Its usual exit code
+// would say that the write was not applied.
+func afterWrite(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &statusError{code: exitUnknown, err: fmt.Errorf("print the result: %w; the write may have been applied", err)}
+}
+
 func usagef(format string, args ...any) error {
 	return &statusError{code: exitUsage, err: fmt.Errorf(format, args...)}
 }

@@ -35,6 +35,7 @@ type connection struct {
 	security   *certs.Security // set by credentials; nil without TLS
 	flags      *pflag.FlagSet
 	onKeys     bool     // the command operates on keys, so CAMBIUM_NAMESPACE applies
+	isRetry    bool     // the command names a write that an earlier command may have applied
 	inherited  []string // the environment variables that supplied a value
 	overriding []string // the flags that replaced the value of an environment variable
 }
@@ -133,6 +134,9 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 			suggestion += "; a cluster with TLS needs --ca, --cert and --key"
 		} else if strings.Contains(err.Error(), "certificate") { // gRPC keeps only the text of a TLS error
 			suggestion = "check the files of --ca and --cert, and the node's certificate, with kvctl cert inspect FILE"
+		}
+		if a.conn.isRetry {
+			return &statusError{code: exitUnknown, err: fmt.Errorf("%w; an earlier attempt may have been applied", err), suggestion: suggestion}
 		}
 		return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 	}

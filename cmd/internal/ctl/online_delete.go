@@ -116,7 +116,7 @@ func (a *app) deletePrefix(ctx context.Context, arg string, level client.Level, 
 			fmt.Fprintf(a.stderr, "warning: stopped after deleting at least %s of the keys; run the command again to finish\n", cli.Count(n))
 			return err
 		}
-		return a.printer(false).Report(&deletedPrefix{"del", n, a.describeNamespace()})
+		return afterWrite(a.printer(false).Report(&deletedPrefix{"del", n, a.describeNamespace()}))
 	})
 }
 

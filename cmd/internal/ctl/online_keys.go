@@ -229,7 +229,7 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, level client.Level, 
 			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n",
 				p.Siblings)
 		}
-		return a.printer(false).Report(putResultOf(op, key, p))
+		return afterWrite(a.printer(false).Report(putResultOf(op, key, p)))
 	})
 }
 
@@ -338,7 +338,7 @@ func (a *app) printSwap(arg string, s *client.Swap) error {
 		r.Mismatch = s.Mismatch.Error()
 	}
 	if err := a.printer(false).Report(r); err != nil || s.Swapped {
-		return err
+		return afterWrite(err)
 	}
 	return &statusError{
 		code:       exitNotFound,
@@ -415,7 +415,7 @@ func (a *app) printStatus(key []byte, arg string, id distrib.OpID, status client
 	err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), formatOp(id), status.String()})
 	switch {
 	case err != nil || status == client.Committed:
-		return err
+		return afterWrite(err)
 	case status == client.Aborted:
 		return &statusError{
 			code:       exitNotFound,

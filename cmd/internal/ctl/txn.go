@@ -244,7 +244,9 @@ func (a *app) printTxn(t *transaction, r *client.TxnResult) error {
 		}
 		report.Items = append(report.Items, v)
 	}
-	if err := a.printer(true).Report(report); err != nil {
+	if err := a.printer(true).Report(report); err != nil && t.writes {
+		return afterWrite(err)
+	} else if err != nil {
 		return err
 	}
 	if len(mismatches) > 0 {
