@@ -3038,7 +3038,7 @@ type TxnResult struct {
 	Mismatch bool `protobuf:"varint,1,opt,name=mismatch,proto3" json:"mismatch,omitempty"`
 	// The key's version after the transaction. In the response to a retry that finds the transaction
 	// applied, it is 0 for the keys that were only read. It is also 0 if the key has had too many
-	// writes since. If that is so for all written keys, the retry ends with HISTORY_EXPIRED.
+	// writes since. If all written keys have had too many, the retry ends with HISTORY_EXPIRED.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// The key's contents. It is set for all items if nothing was written, and otherwise for none.
 	Current       *GetResponse `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`

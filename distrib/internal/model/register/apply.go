@@ -71,7 +71,7 @@ type Operation struct {
 	// ExpectType is the type of Expect, for IfValue.
 	ExpectType distrib.Type
 	// Checksum identifies the request of a Put, and is the same in all attempts. It distinguishes a
-	// retry from a different write with the same ID.
+	// retry from a different write with the same ID. An OpStatus compares it unless it is zero.
 	Checksum uint32
 	// Since applies to Put and OpStatus. It is a time from before the write's first attempt, and is
 	// the same in all attempts.
@@ -284,7 +284,7 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 	// These verdicts precede Held, because a caller that gives up on a held key reports a failure.
 	case hasID && v.cancelled(id):
 		return Aborted, false
-	case hasID && o.Kind != OpStatus && v.appliedOther(id, o.Checksum):
+	case hasID && (o.Kind != OpStatus || o.Checksum != 0) && v.appliedOther(id, o.Checksum):
 		return IDReused, v.extendEntry(id, o.Since)
 	case hasID && v.knowsOp(id):
 		return AlreadyApplied, false

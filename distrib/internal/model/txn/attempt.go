@@ -107,8 +107,8 @@ func Try(r Registers, q *Request, slot *Slot, a Attempt) (Result, error) {
 	return result, nil
 }
 
-// earlierOutcome is like Status, but succeeds only if a key's history still has the write. The
-// write's checksum is otherwise unknown, so it may belong to a different request.
+// earlierOutcome is like Status, but succeeds only if a key's history still has the write.
+// Otherwise its checksum is unknown, and the write may belong to a different request.
 func (q *Request) earlierOutcome(r Registers) (Result, error) {
 	result, err := Status(r, q)
 	if err == nil && slices.Max(result.Versions) == 0 {

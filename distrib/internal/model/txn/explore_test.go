@@ -129,9 +129,15 @@ var scenarios = []scenario{
 	},
 	{
 		name:      "a different request with the same ID",
-		clients:   [][]call{{{keys: "x", writes: "x", id: 1}, {keys: "xy", writes: "xy", id: 1, retried: true, checksum: 1}}},
+		clients:   [][]call{{{keys: "x", writes: "x", id: 1, checksum: 1}, {keys: "xy", writes: "xy", id: 1, retried: true, checksum: 2}}},
 		evictions: 1,
 		reaches:   "A:ok B:ok B:failed B:expired",
+	},
+	{
+		name:      "concurrent requests with the same ID",
+		clients:   [][]call{{{keys: "xy", writes: "xy", id: 1, checksum: 1}}, {{keys: "xy", writes: "xy", id: 1, retried: true, checksum: 2}}},
+		evictions: 1,
+		reaches:   "A:ok B:ok A:failed B:failed",
 	},
 	{
 		name: "retries that write different keys",

@@ -33,13 +33,15 @@ func Snapshot(r Registers, q *Request) (Result, error) {
 
 // Status returns a result if a request with q.ID has been applied and all of its writes are
 // resolved. If none has been applied, Status ensures that none will be, and returns ErrCancelled.
-// Any other error is an *UnknownError. Status does not call q.Decide.
+// Unless q.Checksum is zero, it returns ErrIDReused for a write with another checksum. Any other
+// error is an *UnknownError. Status does not call q.Decide.
 func Status(r Registers, q *Request) (Result, error) {
 	var steps []Step
 	var written []int
 	for i, k := range q.Keys {
 		if k.MayWrite && (len(steps) == 0 || !mutants.Enabled(mutants.StatusAsksOneKey)) {
-			steps = append(steps, Step{k.Stored, register.Operation{Kind: register.OpStatus, ID: q.ID, Since: q.Since, OmitValues: true}})
+			op := register.Operation{Kind: register.OpStatus, ID: q.ID, Since: q.Since, Checksum: q.Checksum, OmitValues: true}
+			steps = append(steps, Step{k.Stored, op})
 			written = append(written, i)
 		}
 	}
@@ -50,6 +52,8 @@ func Status(r Registers, q *Request) (Result, error) {
 		case reply.Err != nil:
 		case reply.Verdict == register.AlreadyApplied:
 			result.AlreadyApplied, result.Versions[written[i]] = true, reply.Version
+		case reply.Verdict == register.IDReused:
+			return Result{}, ErrIDReused
 		case reply.Verdict == register.Aborted:
 			cancelled++
 		}
