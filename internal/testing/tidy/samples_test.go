@@ -25,7 +25,7 @@ var wireDeclarations = map[string]string{
 }
 
 // notSent lists the names that need no sample.
-var notSent = []string{"register.Earliest", "register.Latest", "register.Held", "transport.decodeThen", "meta.decodeCacheFile"}
+var notSent = []string{"register.Earliest", "register.Latest", "register.Held", "register.Resolves", "transport.decodeThen", "meta.decodeCacheFile"}
 
 // TestWireSamples checks that the frozen_test.go of each package names all of its decoders, and all
 // members of its wireDeclarations.

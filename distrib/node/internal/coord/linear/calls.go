@@ -349,6 +349,7 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	case errors.Is(err, core.ErrDiskFull) && kp.needsReserve(s.Request):
 		again := *s.Request
 		again.UseReserve = true
+		call.sent = call.sent || call.outstanding > 0 // findCall will not match those attempts
 		call.Request, call.state, call.refusals, call.outstanding = &again, coordinator.Refused, 0, 0
 	case errors.Is(err, core.ErrRefused):
 		call.state = coordinator.Refused
@@ -372,7 +373,7 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 
 // needsReserve reports whether to repeat r with UseReserve. A transaction that has stored its
 // intents must be able to end, or its keys would stay held. The full owners keep their reserves if
-// the others can still form a quorum.
+// the others are likely to form a quorum. An overdue owner may have a hung disk.
 func (kp *keyProposer) needsReserve(r *register.Request) bool {
 	if r.UseReserve || r.Intends || (!r.Resolves && !core.IsSlot(kp.key)) {
 		return false
@@ -380,7 +381,8 @@ func (kp *keyProposer) needsReserve(r *register.Request) bool {
 	answered, _ := kp.callMasks()
 	return !kp.group.Quorum(func(i int) bool {
 		c := &kp.calls[i]
-		return answered&(1<<i) != 0 || (c.open && (c.err == nil || c.Request.UseReserve))
+		isExpected := c.open && (c.err == nil || c.Request.UseReserve) && kp.c.Clock.Now().Sub(c.began) < kp.resendDelay(c.Send)
+		return answered&(1<<i) != 0 || isExpected
 	})
 }
 

@@ -454,6 +454,23 @@ func TestDisksFillDuringTransaction(t *testing.T) {
 	}
 }
 
+// One owner's disk fills up and another one hangs, just after a transaction has stored its intents.
+func TestTransactionEndsBesideHungDisk(t *testing.T) {
+	for _, delay := range []time.Duration{2 * time.Millisecond, 4 * time.Millisecond, 6 * time.Millisecond} {
+		s := newTxnScript(t, 2)
+		owners := s.owners(s.keys[0])
+		s.call(owners[0], txnRequest("old", s.keys...))
+		s.run(s.now + time.Second)
+		var response *api.SessionResponse
+		s.start(owners[0], txnRequest("new", s.keys...), func(r *api.SessionResponse) { response = r })
+		s.run(s.now + delay)
+		owners[1].space, owners[2].hungUntil = reserveOnly, s.now+time.Minute
+		s.until("the transaction ends", func() bool { return response != nil })
+		require.True(t, response.GetTxn().GetApplied(), "after %v: %v", delay, response)
+		s.killAll()
+	}
+}
+
 // Full disks store no values of new transactions, whether or not the other nodes are a majority.
 func TestTransactionsSpareReserves(t *testing.T) {
 	for _, full := range []int{1, 2} {
