@@ -174,7 +174,7 @@ func (b *creation) checkKeys(ctx context.Context, refs []manifestRef) error {
 }
 
 // checkUnencrypted returns an error that matches ErrEncryptionKey if the newest readable chunk is
-// encrypted. A damaged manifest may no longer show that.
+// encrypted. A damaged manifest may not show whether the location is encrypted.
 func checkUnencrypted(ctx context.Context, store Store) error {
 	files, err := store.List(ctx, chunkDir)
 	if err != nil {

@@ -247,6 +247,12 @@ func TestBadSectorInManifest(t *testing.T) {
 	require.NoError(t, err)
 	_, err = Verify(ctx, damaged, next.ID, o)
 	require.NoError(t, err)
+
+	require.NoError(t, store.Delete(ctx, bad.name()))
+	bad = manifestRef{id: next.ID + "x"}
+	store[bad.name()] = nil
+	_, err = Prune(ctx, damaged, 1, o)
+	require.ErrorIs(t, err, syscall.EIO, "a concurrent backup may be building on the partial manifest")
 }
 
 // TestKeyRotation follows the procedure in docs/operating/backup.md.

@@ -75,7 +75,7 @@ func (m *manifest) encode() ([]byte, error) {
 // if keys lacks its key.
 func (r manifestRef) load(ctx context.Context, store Store, keys Keyring) (*manifest, error) {
 	b, err := store.Get(ctx, r.name())
-	if errors.Is(err, syscall.EIO) { // as in chunk.fetch
+	if errors.Is(err, syscall.EIO) { // a bad sector damages only this manifest
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	} else if err != nil {
 		return nil, err

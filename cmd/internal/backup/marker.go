@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 const markerDir = "running"
@@ -31,7 +32,7 @@ func (m marker) write(ctx context.Context, store Store, k *secretKey, cluster st
 // cannot be decrypted.
 func (m marker) cluster(ctx context.Context, store Store, keys Keyring) (string, error) {
 	content, err := store.Get(ctx, m.name())
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
 		return "", err
 	}
 	id, _, _ := keys.decrypt(content)

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -85,7 +86,7 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 	for _, b := range list {
 		switch b.State {
 		case Damaged:
-			return &describedError{ErrDamaged, b.Problems[0] + ", so the objects that it needs are unknown: delete that file to give up the backup"}
+			return &describedError{ErrDamaged, b.Problems[0] + ", so the objects that it needs are unknown: if that persists, delete that file to give up the backup"}
 		case Complete:
 			p.newest[b.ClusterID] = b.ID
 			total[b.ClusterID]++
@@ -229,6 +230,8 @@ func readReferences(ctx context.Context, store Store, keys Keyring) (needed map[
 		switch m, err := ref.load(ctx, store, keys); {
 		case errors.Is(err, fs.ErrNotExist):
 			return nil, nil, errChanging
+		case errors.Is(err, syscall.EIO): // another process may be able to read it, and build on it
+			return nil, nil, fmt.Errorf("%w; delete that file if the error persists", err)
 		case errors.Is(err, ErrDamaged) && !ref.complete: // no backup builds on it
 		case err != nil:
 			return nil, nil, err
