@@ -168,7 +168,7 @@ func (s *snapshots) firstUnseenSeq() (seq uint64) {
 
 // mayBePinnedByTransaction reports whether an open transaction may see values that a compaction
 // filter has dropped from f. A tombstone that hides nothing may then be the only evidence of a
-// conflict. It ignores the pins, because a filtered version is current before they are set.
+// conflict. It ignores the pins, because a compaction sets them after it installs its version.
 func (f *Family) mayBePinnedByTransaction() bool {
 	return f.settings.filter.Drop != nil && slices.ContainsFunc(f.db.snaps.open(), func(s *snapshotState) bool {
 		return s.use == forTransaction

@@ -38,7 +38,7 @@ func openS3(location, endpoint string) (backup.Store, error) {
 	if err := s3utils.CheckValidBucketName(bucket); err != nil {
 		return nil, fmt.Errorf("s3://%s: %w", location, err)
 	}
-	if slices.Contains(strings.Split(prefix, "/"), "..") { // S3 would take it literally, and path.Join would not
+	if slices.Contains(strings.Split(prefix, "/"), "..") { // S3 treats ".." literally, but path.Join resolves it
 		return nil, fmt.Errorf(`s3://%s: the path must not contain ".."`, location)
 	}
 	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}

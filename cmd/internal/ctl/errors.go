@@ -41,13 +41,14 @@ func Unavailable(err error, suggestion string) error {
 	return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 }
 
-// afterWrite wraps an error from printing the result of a write to a cluster. Its usual exit code
+// afterWrite wraps an error from printing the result of a write. Its usual exit code
 // would say that the write was not applied.
 func afterWrite(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &statusError{code: exitUnknown, err: fmt.Errorf("print the result: %w; the write may have been applied", err)}
+	err = fmt.Errorf("print the result: %w; the write may have been applied", err)
+	return &statusError{code: exitUnknown, err: err, suggestion: "read the keys before you repeat the write"}
 }
 
 func usagef(format string, args ...any) error {

@@ -102,7 +102,7 @@ func (a *app) withLoader(ctx context.Context, path string, do func(l *loader) er
 		return err
 	}
 	l.result.Elapsed = time.Since(start).Seconds()
-	return a.printer(false).Report(&l.result)
+	return afterWrite(a.printer(false).Report(&l.result))
 }
 
 // A batch ends as soon as it reaches either limit.

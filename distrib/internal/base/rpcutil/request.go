@@ -2,6 +2,7 @@ package rpcutil
 
 import (
 	"errors"
+	"fmt"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -113,8 +114,8 @@ func visitShallow(request []byte, visit func([]byte) error) error {
 		}
 		offset += len(f.raw)
 	}
-	if hasSeveralOps && items > maxTxnItems { // the last op may have lost items, but be within the limit
-		return errors.New("malformed request: it has several ops, and too many items")
+	if hasSeveralOps && items > maxTxnItems { // the last op may be truncated, but within the limit
+		return fmt.Errorf("malformed request: several ops with over %d items in total", maxTxnItems)
 	}
 	if copied > 0 {
 		request = append(shallow, request[copied:]...)

@@ -83,7 +83,7 @@ type Request struct {
 	// Replaces means that the round of a Prepare or Query has a write that may replace all
 	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
-	// Intends means that the round of an Accept stores an intent, which a full disk refuses.
+	// Intends means that the round of an Accept stores an intent. A full node refuses it.
 	Intends bool
 	// Resolves means that the round of an Accept ends an intent. It is not encoded.
 	Resolves bool

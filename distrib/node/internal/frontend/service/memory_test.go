@@ -53,11 +53,16 @@ func TestTransactionsUseShareOfSession(t *testing.T) {
 	require.NoError(t, err)
 	s, err := c.client.Session(t.Context())
 	require.NoError(t, err)
+	reserved := func() int {
+		bytes, _ := c.server.opts.Memory.Usage()
+		return bytes
+	}
 	for id := range uint64(200) {
 		read := &api.TxnRequest{Items: []*api.TxnItem{{Key: key}}}
 		require.NoError(t, s.Send(&api.SessionRequest{Id: 1 + id, Op: &api.SessionRequest_Txn{Txn: read}}))
 		time.Sleep(time.Millisecond)
-		bytes, _ := c.server.opts.Memory.Usage()
-		require.Less(t, bytes, DefaultMemory/4*3)
+		require.Less(t, reserved(), DefaultMemory/4*3)
 	}
+	require.Eventually(t, func() bool { return reserved() > DefaultMemory/3 }, time.Minute, time.Millisecond, "the share fills up")
+	require.Less(t, reserved(), DefaultMemory/4*3)
 }

@@ -233,8 +233,8 @@ func (r *deletionRun) connect(node uint64, level string) *redisClient {
 	return c
 }
 
-// runWriter runs random operations until the deletions have ended. It only reads or moves a quarter
-// of the keys, so their absence shows when a deletion has taken effect.
+// runWriter runs random operations until the deletions have ended. A quarter of the keys get only
+// reads and moves, so their absence shows when a deletion has taken effect.
 func (r *deletionRun) runWriter(rng *rand.Rand, node uint64) {
 	c := r.connect(node, r.level)
 	defer c.close()

@@ -177,8 +177,8 @@ func (w *worker) run(p *Pool, r *Request, sliced bool, reserve func(int) error) 
 	if size == sliceExceeded {
 		return nil, errSlice
 	}
-	if size > maxResultBytes { // the copies of a value share their bytes only in the worker
-		_, _ = w.stop() // the worker is still writing, so it has no reason of its own
+	if size > maxResultBytes { // copies share memory in the worker, but decoding would allocate each
+		_, _ = w.stop() // the worker has not failed, so the error is meaningless
 		return nil, command.ErrTooManyBytes
 	}
 	err = reserve(int(size))
