@@ -3,7 +3,7 @@ module github.com/cambiumdb/cambium/adapters
 go 1.27.0
 
 require (
-	github.com/cambiumdb/cambium v0.3.0
+	github.com/cambiumdb/cambium v0.4.0
 	github.com/hashicorp/go-msgpack/v2 v2.1.5
 	github.com/hashicorp/raft v1.8.0
 	github.com/ipfs/go-datastore v0.9.2

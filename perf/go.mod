@@ -11,15 +11,15 @@ require (
 	github.com/mschoch/smat v0.2.0 // indirect
 	github.com/ncw/directio v1.0.5 // indirect
 	github.com/pierrec/lz4/v4 v4.2.1 // indirect
-	github.com/planetscale/vtprotobuf v0.6.1-0.20240319094008-0393e58bdf10 // indirect
+	github.com/planetscale/vtprotobuf v0.6.2 // indirect
 	github.com/pmezard/go-difflib v1.0.1-0.20181226105442-5d4384ee4fb2 // indirect
 	github.com/zeebo/xxh3 v1.2.1 // indirect
 	go.uber.org/goleak v1.3.0 // indirect
-	go.yaml.in/yaml/v3 v3.0.5 // indirect
-	golang.org/x/net v0.61.0 // indirect
+	go.yaml.in/yaml/v3 v3.0.6 // indirect
+	golang.org/x/net v0.65.0 // indirect
 	golang.org/x/term v0.49.0 // indirect
-	golang.org/x/text v0.43.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260921155816-b14227669459 // indirect
+	golang.org/x/text v0.45.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261221170044-6871568f69e5 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
@@ -27,8 +27,8 @@ replace github.com/cambiumdb/cambium => ..
 
 require (
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0
-	github.com/cambiumdb/cambium v0.3.0
-	github.com/cambiumdb/cambium/distrib v0.3.0
+	github.com/cambiumdb/cambium v0.4.0
+	github.com/cambiumdb/cambium/distrib v0.4.0
 	github.com/cockroachdb/datadriven v1.0.3
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sync v0.25.0
