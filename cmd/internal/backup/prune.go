@@ -86,7 +86,7 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 	for _, b := range list {
 		switch b.State {
 		case Damaged:
-			return &describedError{ErrDamaged, b.Problems[0] + ", so the objects that it needs are unknown: if that persists, delete that file to give up the backup"}
+			return &describedError{ErrDamaged, b.Problems[0] + ", so its objects are unknown: if that persists, delete that file to give up the backup"}
 		case Complete:
 			p.newest[b.ClusterID] = b.ID
 			total[b.ClusterID]++
