@@ -28,8 +28,8 @@ func (m marker) write(ctx context.Context, store Store, k *secretKey, cluster st
 	return store.Put(ctx, m.name(), content)
 }
 
-// cluster returns the ID of the backup's cluster. It returns "" if the marker has been deleted or
-// cannot be decrypted.
+// cluster returns the ID of the backup's cluster. It returns "" if the marker has been deleted, or
+// cannot be read or decrypted.
 func (m marker) cluster(ctx context.Context, store Store, keys Keyring) (string, error) {
 	content, err := store.Get(ctx, m.name())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {

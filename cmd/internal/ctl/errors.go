@@ -41,8 +41,8 @@ func Unavailable(err error, suggestion string) error {
 	return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 }
 
-// afterWrite wraps an error from printing the result of a write. Its usual exit code
-// would say that the write was not applied.
+// afterWrite wraps an error from printing the result of a write, or returns nil. The default exit
+// code 3 would mean that the write was not applied.
 func afterWrite(err error) error {
 	if err == nil {
 		return nil

@@ -257,7 +257,9 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 	t.deadline = ss.deadline
 	t.receivedAt = now
 	t.held = held{permit: p, request: ss.message.Split(t.encodedBytes), response: ss.responses.Reservation()}
-	if items > 0 { // with two reservations, transactions could wait for each other's memory
+	// A transaction has one reservation, which it releases before it waits for more memory. If it
+	// kept another for its request, two transactions could wait for each other.
+	if items > 0 {
 		t.held.response.Force(t.held.request.Bytes())
 		t.held.request.Release()
 	}
